@@ -2,9 +2,11 @@
 
 ```text
 cluster <-- link -- supervisor -- channel --> handler process --> guard
-                     session, pool            threads, event loop
+                        |                            ^ forks
+                        +-------- channel --> fork parent (process pool only)
 ```
 
 The supervisor never imports the application and never blocks, so no handler can delay a heartbeat. Each
 handler process leads its own process group, whose guard kills the group if the supervisor dies or freezes.
+Neither running a task nor stopping it depends on the fork parent.
 """

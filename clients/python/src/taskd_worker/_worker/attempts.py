@@ -1,154 +1,197 @@
-"""Assigns attempts to handler processes, stops them, and determines their outcomes."""
+"""Starts and stops attempts, and passes their ends to the session."""
 
 from __future__ import annotations
 
 import math
-import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
-from .. import _json
-from .channel import Key
+from .._execution import End
+from . import channel
+from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
+from .channel import Key, Message
+from .guard import clock
 from .logs import log
-from .pool import Pool, Process
+from .placement import Placement
+from .pool import Pool
+from .process import Process
 from .session import Session
 
-_REASONS = {
-    "cancelled": "it was cancelled",
-    "timed_out": "it exceeded its timeout",
-    "no_progress": "it exceeded its progress timeout",
-    "released": "the worker is shutting down",
-}
-
-
-class _Attempt:
-    def __init__(self, key: Key, start: Mapping[str, Any], process: Process, now: float) -> None:
-        self.key = key
-        self.kind: str = start["kind"]
-        self.process = process
-        self.started_ms = int(time.time() * 1000)
-        self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
-        self.progress_deadline = now + self.progress_timeout
-        self.run_deadline: float = now + (start.get("run_timeout_ms") or math.inf) / 1000
-        self.stop_grace_ms: int | None = start.get("stop_grace_ms")
-        self.kill_at = math.inf
-        self.outcome: str | None = None
-        """The outcome that replaces the handler's own, because the handler was asked to stop."""
-
-    def __str__(self) -> str:
-        return f"{self.kind} {self.key[0]}.{self.key[1]}"
-
-    def deadline(self) -> float:
-        return self.kill_at if self.outcome else min(self.run_deadline, self.progress_deadline)
+# The stop signal is repeated until the process confirms it. Python misses a signal that arrives just before
+# a blocking call.
+_SIGNAL_SECONDS = 0.2
 
 
 class Attempts:
     """The attempts that are running in handler processes."""
 
-    def __init__(self, session: Session, pool: Pool, kill_grace: float) -> None:
+    def __init__(self, session: Session, pool: Pool, placement: Placement, kill_grace: float) -> None:
         self._session = session
         self._pool = pool
+        self._placement = placement
         self._kill_grace = kill_grace
-        self._running: dict[Key, _Attempt] = {}
-        self._expired: set[Process] = set()
+        self._running: dict[Key, Attempt] = {}
+        # For a killed process, the end of its attempts that were not asked to stop.
+        self._kills: dict[Process, End] = {}
         self._next_check = math.inf
 
     def start(self, starts: Iterable[dict[str, Any]], now: float) -> None:
-        """Starts the attempts of a response, and passes the renewed lease to the guards."""
-        batches: dict[Process, list[dict[str, Any]]] = {}
-        for start in starts:
-            key = (start["attempt"]["task"], start["attempt"]["number"])
-            process = self._pool.choose()
-            if process is None:
-                self._session.end(key, b'"outcome":"declined"')
-                continue
-            attempt = self._running[key] = _Attempt(key, start, process, now)
-            self._next_check = min(self._next_check, attempt.deadline())
-            process.attempts.add(key)
-            batches.setdefault(process, []).append(start)
+        """Starts the attempts that have a process, and passes the current lease to the guards."""
         # The guard must know the lease before a handler starts. Its deadline may lag by half of the margin.
         session = self._session
-        for process in self._pool.processes.values():
-            if now < session.kill_at:
-                process.set_deadline(session.lease_end, (session.lease_end - session.kill_at) / 2)
+        if now < session.kill_at:
+            tolerance = (session.lease_end - session.kill_at) / 2
+            for process in self._pool.processes:
+                if process.ready or process.attempts:
+                    process.set_lease(session.lease_end, tolerance)
+        for start in starts:
+            self._placement.add(start, now)
+        batches: dict[Process, list[dict[str, Any]]] = {}
+        for key, start, process in self._placement.place(now):
+            attempt = self._running[key] = Attempt(key, start, process, now)
+            self._next_check = min(self._next_check, attempt.deadline())
+            batches.setdefault(process, []).append(start)
         for process, batch in batches.items():
-            process.send("start", batch)
+            process.peer.send("start", batch)
 
     def stop(self, key: Key, outcome: str, now: float) -> None:
         """Asks a handler to stop, and kills its process after the grace period."""
+        if key in self._placement.waiting:
+            self._placement.decline(key)
         attempt = self._running.get(key)
-        if attempt is None or attempt.process.killed:
+        if attempt is None or attempt.process.is_dead:
             return
         # A shutdown has its own deadline, so it also shortens a grace period that has already begun.
         grace = self._kill_grace
         if attempt.stop_grace_ms is not None and outcome != "released":
             grace = attempt.stop_grace_ms / 1000
         attempt.kill_at = min(attempt.kill_at, now + grace)
-        self._next_check = min(self._next_check, attempt.kill_at)
         if not attempt.outcome:
-            log.info("stopping %s because %s", attempt, _REASONS[outcome])
+            log.info("stopping %s because %s", attempt, STOP_REASONS[outcome])
             attempt.outcome = outcome
             attempt.process.stopping += 1
-            attempt.process.send("stop", key)
+            attempt.process.peer.send("stop", key, outcome)
+            if self._pool.forks:
+                self._interrupt(attempt, now)
+        self._next_check = min(self._next_check, attempt.deadline())
 
     def release_all(self, now: float) -> None:
         for key in self._running:
             self.stop(key, "released", now)
 
-    def on_report(self, key: Key, fields: Mapping[str, Any], now: float) -> None:
-        if attempt := self._running.get(key):
-            attempt.progress_deadline = now + attempt.progress_timeout
-            self._session.report(key, fields)
-
-    def on_end(self, key: Key, members: bytes) -> None:
-        attempt = self._running.pop(key)
-        attempt.process.attempts.remove(key)
-        if attempt.outcome:
-            attempt.process.stopping -= 1
-            members = b'"outcome":"%b"' % attempt.outcome.encode()
-        self._session.end(key, members, attempt.started_ms)
+    def on_message(self, message: Message) -> None:
+        name, key, value = message
+        attempt = self._running.get(key)
+        if attempt is None:
+            return
+        match name:
+            case "end":
+                self._on_end(attempt, value)
+            case "report":
+                attempt.progress_deadline = clock() + attempt.progress_timeout
+                self._session.report(key, value)
+            case "log":
+                attempt.log = (attempt.log + value)[-channel.TEXT_BYTES_MAX :]
+            case "stopping":
+                attempt.stack, attempt.signal_at = value, math.inf
+            case "returned":
+                members, is_complete = value
+                attempt.returned = channel.decode_end(members)
+                attempt.is_complete = is_complete and not attempt.outcome
 
     def on_exit(self, process: Process, cause: str) -> None:
-        """Ends the attempts of a process that has been reaped."""
-        if process in self._expired:
-            self._expired.remove(process)
-            end = _lost("the worker could not renew its lease")
-        else:
-            end = b'"outcome":"released"' if process.killed else _lost(f"the handler process {cause}")
-        for key in list(process.attempts):
-            self.on_end(key, end)
+        """Ends the attempts of a process that no longer runs."""
+        kill = self._kills.pop(process, {"outcome": "released"})
+        attempts = [self._running[key] for key in sorted(process.attempts)]
+        if not process.exiting and not process.error:
+            self._record(f"the handler process {cause}", attempts, process.dump)
+        for attempt in attempts:
+            end = kill if process.exiting else attempt.crashed(cause)
+            if attempt.outcome:
+                end = {**attempt.stopped(), "isolate": end.get("isolate", False)}
+                # A handler that returns reports its own timeout.
+                if attempt.outcome in TIMEOUTS and attempt.returned is None:
+                    self._record(end["error"]["message"], [attempt], end["error"].get("traceback", ""))
+            if end.get("isolate"):
+                self._placement.suspect(attempt.key[0])
+            self._end(attempt, channel.encode_end(attempt.with_log(end)))
 
     def describe(self, process: Process) -> str:
-        names = [str(self._running[key]) for key in sorted(process.attempts)]
-        return ", ".join(names[:8] + ["..."] * (len(names) > 8))
+        return _describe([self._running[key] for key in sorted(process.attempts)])
 
     def enforce_lease(self, now: float) -> None:
         if now < self._session.kill_at:
             return
-        for process in self._pool.processes.values():
+        for process in self._pool.processes:
             if not process.attempts:
-                process.set_deadline(math.inf)
+                process.set_lease(math.inf)
             elif not process.killed:
                 process.kill()
-                self._expired.add(process)
+                reason = "the worker could not renew its lease"
+                self._kills[process] = ended("lost", reason)
+                self._record(reason, [self._running[key] for key in sorted(process.attempts)], "")
                 log.error("the lease has expired: killed the process running %s", self.describe(process))
 
     def advance(self, now: float) -> float:
         """Enforces timeouts, and returns the next time at which there may be one."""
         if now >= self._next_check:
             for attempt in self._running.values():
-                if now < attempt.deadline() or attempt.process.killed:
+                if now < attempt.deadline() or attempt.process.is_dead:
                     continue
-                if attempt.outcome:
-                    attempt.process.kill()
-                    log.warning("%s did not stop in time: killed its process", attempt)
+                if now >= attempt.kill_at:
+                    self._kill(attempt)
+                elif attempt.outcome:
+                    self._interrupt(attempt, now)
                 else:
                     self.stop(attempt.key, "timed_out" if now >= attempt.run_deadline else "no_progress", now)
-            alive = (attempt for attempt in self._running.values() if not attempt.process.killed)
+            alive = (attempt for attempt in self._running.values() if not attempt.process.is_dead)
             self._next_check = min((attempt.deadline() for attempt in alive), default=math.inf)
+        if self._placement.waiting:
+            self.start((), now)
         kill_at = self._session.kill_at
         return min(self._next_check, kill_at if kill_at > now else math.inf)
 
+    def _interrupt(self, attempt: Attempt, now: float) -> None:
+        attempt.process.signal(channel.STOP_SIGNAL)
+        attempt.signals += 1
+        attempt.signal_at = now + _SIGNAL_SECONDS
+        if attempt.signals == 2:
+            # The handler may be in native code, where only `faulthandler` can report its position.
+            attempt.process.signal(channel.DUMP_SIGNAL)
 
-def _lost(reason: str) -> bytes:
-    return _json.dumps({"outcome": "lost", "error": {"message": reason}})[1:-1].encode()
+    def _kill(self, attempt: Attempt) -> None:
+        attempt.process.kill()
+        log.warning("%s did not stop in time: killed its process", attempt)
+        if attempt.outcome != "released":
+            end = ended("released", f"the handler process was killed because {attempt} did not stop")
+            self._kills[attempt.process] = {**end, "isolate": True}
+
+    def _on_end(self, attempt: Attempt, members: bytes) -> None:
+        if attempt.outcome:
+            attempt.returned, attempt.signal_at = channel.decode_end(members), math.inf
+            if self._pool.forks:
+                # The exception may have left any library in an inconsistent state, such as a connection with
+                # an unread response. The attempt ends with its process, which also stops all of its threads.
+                attempt.process.request_exit(self._pool.exit_seconds)
+                return
+            members = channel.encode_end(attempt.with_log(attempt.stopped()))
+        elif attempt.log and not members.startswith(channel.SUCCEEDED):
+            members = channel.encode_end(attempt.with_log(channel.decode_end(members)))
+        self._end(attempt, members)
+
+    def _end(self, attempt: Attempt, members: bytes) -> None:
+        del self._running[attempt.key]
+        if attempt.outcome:
+            attempt.process.stopping -= 1
+        self._pool.vacate(attempt.process, attempt.key)
+        self._session.end(attempt.key, members, attempt.started_ms)
+
+    def _record(self, message: str, attempts: list[Attempt], traceback: str) -> None:
+        incident = {"message": message, "attempts": _describe(attempts)}
+        if len(attempts) == 1:
+            incident.update(kind=attempts[0].kind, task=attempts[0].key[0])
+        self._pool.incidents.append({**incident, "traceback": traceback[: channel.TEXT_BYTES_MAX]})
+
+
+def _describe(attempts: list[Attempt]) -> str:
+    return ", ".join([*map(str, attempts[:8]), *["..."] * (len(attempts) > 8)])

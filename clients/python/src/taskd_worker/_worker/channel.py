@@ -1,26 +1,65 @@
-"""Messages between the supervisor and a handler process.
+"""Messages between the supervisor and its processes.
 
-| Direction          | Message                                                        |
-|--------------------|----------------------------------------------------------------|
-| To the process     | `("start", starts)`, `("stop", key)`                           |
-| To the supervisor  | `("ready", description)`, `("error", text)`,                   |
-|                    | `("report", key, fields)`, `("end", key, encoded JSON members)`|
+| Sender          | Message                             | Meaning                                           |
+|-----------------|-------------------------------------|---------------------------------------------------|
+| Supervisor      | `start, starts`                     | Run these attempts                                |
+|                 | `stop, key, outcome`                | Stop this attempt                                 |
+|                 | `incidents, incidents`              | Report these crashes and kills of other processes |
+|                 | `fork, serial, incidents`           | Fork a process with the attached descriptors      |
+| Any process     | `ready, description`, `error, text` | The result of loading the application             |
+| Fork parent     | `exited, serial, code`              | A forked process has exited                       |
+| Handler process | `forked, pid`                       | The process has its own group and guard           |
+|                 | `report, key, fields`               | Progress or a checkpoint                          |
+|                 | `log, key, line`                    | A captured log record                             |
+|                 | `stopping, key, stack`              | The handler has received the request to stop      |
+|                 | `returned, key, (end, is_complete)` | The attempt is waiting for other threads          |
+|                 | `end, key, end`                     | The attempt has ended                             |
+|                 | `retire, reason`                    | Replace this process                              |
+|                 | `tainted`                           | Run no more isolated attempts in this process     |
 """
 
+import json
 import marshal
+import signal
 import socket
 import threading
 from collections import deque
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any
+
+from .. import _json
 
 # The task ID and the attempt number.
 Key = tuple[str, int]
 
 Message = tuple[Any, ...]
 
+# A crash or a kill: `message`, `attempts`, `traceback` and, for a single attempt, `kind` and `task`.
+Incident = dict[str, str]
+
 READ_BYTES = 64 * 1024
+
+# The protocol's limit for a traceback and for a log.
+TEXT_BYTES_MAX = 4096
+
+# In the process pool, these signals make a busy process read its messages, and write its stack.
+STOP_SIGNAL = signal.SIGUSR1
+DUMP_SIGNAL = signal.SIGUSR2
+
+SUCCEEDED = b'"outcome":"succeeded"'
+
+
+def encode_end(end: dict[str, Any]) -> bytes:
+    """Returns the members of the JSON object, which the supervisor normally forwards without parsing."""
+    # Encoding a string is several times faster than encoding a dictionary.
+    if "result" in end:
+        return SUCCEEDED + b',"result":' + _json.dumps(end["result"]).encode()
+    return _json.dumps(end)[1:-1].encode()
+
+
+def decode_end(members: bytes) -> dict[str, Any]:
+    end: dict[str, Any] = json.loads(b"{%b}" % members)
+    return end
 
 
 def encode(*message: object) -> bytes:
@@ -34,7 +73,9 @@ class Sender:
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
-        self._lock = threading.Lock()
+        # A signal handler or a finalizer can log, and thereby send, while its thread is writing.
+        self._lock = threading.RLock()
+        self._is_writing = False
         self._pending: deque[bytes] = deque()
 
     def send(self, *message: object) -> None:
@@ -51,17 +92,24 @@ class Sender:
 
     def _flush(self) -> None:
         # Every thread checks again after it has released the lock, so no message is left behind.
-        while self._pending and self._lock.acquire(blocking=False):
+        while self._pending and not self._is_writing and self._lock.acquire(blocking=False):
             try:
                 self._write()
             finally:
                 self._lock.release()
 
     def _write(self) -> None:
-        if messages := [self._pending.popleft() for _ in range(len(self._pending))]:
-            # If the supervisor is gone, this process is about to be killed.
-            with suppress(OSError):
+        if self._is_writing:
+            return
+        try:
+            self._is_writing = True
+            if messages := [self._pending.popleft() for _ in range(len(self._pending))]:
                 self._socket.sendall(b"".join(messages))
+        except ConnectionError:
+            # The supervisor is gone, so this process is about to be killed.
+            pass
+        finally:
+            self._is_writing = False
 
 
 class Decoder:

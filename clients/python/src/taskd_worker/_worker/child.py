@@ -1,5 +1,7 @@
-"""The entry point of a handler process."""
+"""The entry point of a handler process and of a fork parent."""
 
+import atexit
+import faulthandler
 import io
 import json
 import logging
@@ -8,50 +10,108 @@ import signal
 import socket
 import sys
 import traceback
-from contextlib import suppress
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NoReturn
 
+from .._app import App
 from .._endpoints import Settings
-from . import channel, guard, loading, logs
+from . import channel, fork_parent, guard, incidents, loading, logs, offloading
 from .executor import Executor
+from .process_executor import ProcessExecutor
+from .thread_executor import ThreadExecutor
 
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_SUPERVISOR_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def main(config: dict[str, Any]) -> None:
-    # Service managers signal every process of a service, but only the supervisor decides when to stop.
-    # Unlike SIG_IGN, a handler is not inherited by the programs that tasks execute.
-    for number in _STOP_SIGNALS:
-        signal.signal(number, lambda *_: None)
-    guard.start(config["guard_fd"], config["channel_fd"])
+def main(config: dict[str, Any], descriptors: list[int]) -> None:
+    sock, dump = _attach(*descriptors)
+    guard.signal_on_parent_death(signal.SIGKILL)
     os.register_at_fork(after_in_child=_restore_signals)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
-
-    sock = socket.socket(fileno=config["channel_fd"])
-    sock.set_inheritable(False)
-    sender = channel.Sender(sock)
-    try:
-        executor, description = _load(config, sender)
-    except BaseException as error:  # noqa: BLE001 - the supervisor reports it
-        sender.send("error", _describe(error))
-        os._exit(1)
-    sender.send("ready", description)
-    decoder = channel.Decoder()
-    with suppress(ConnectionError):
-        while data := sock.recv(channel.READ_BYTES):
-            for kind, argument in decoder.feed(data):
-                if kind == "start":
-                    executor.start(argument)
-                else:
-                    executor.stop(argument)
-    if executor.running:
-        guard.kill_own_group()
+    if not faulthandler.is_enabled():
+        faulthandler.enable(dump, all_threads=False)
+    offloading.install()
+    with _reporting_errors(sock):
+        app, settings = _load(config)
+    if config["pool"] == "thread":
+        _serve(ThreadExecutor(app, config, sock), app, settings, config, sock)
+    elif forked := fork_parent.serve(sock):
+        _run_forked(forked, app, settings, config, dump)
     # The descriptor stays open during the application's exit handlers.
     sock.detach()
 
 
-def _load(config: dict[str, Any], sender: channel.Sender) -> tuple[Executor, dict[str, Any]]:
+def _attach(channel_fd: int, guard_fd: int, dump: int) -> tuple[socket.socket, int]:
+    """Starts the guard, and returns the channel and the descriptor for `faulthandler`."""
+    # Service managers signal every process of a service, but only the supervisor decides when to stop.
+    # Unlike SIG_IGN, a handler is not inherited by the programs that tasks execute.
+    for number in _SUPERVISOR_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    guard.start(guard_fd, channel_fd)
+    os.set_inheritable(dump, False)
+    sock = socket.socket(fileno=channel_fd)
+    sock.set_inheritable(False)
+    # The application may have set a default timeout before the fork.
+    sock.setblocking(True)
+    # The end of the channel tells the supervisor that this process has exited.
+    os.register_at_fork(after_in_child=sock.close)
+    return sock, dump
+
+
+def _run_forked(
+    forked: fork_parent.Forked, app: App, settings: Settings, config: dict[str, Any], dump: int
+) -> NoReturn:
+    code = 1
+    try:
+        os.setpgid(0, 0)
+        sock, own_dump = _attach(*forked.descriptors)
+        os.dup2(own_dump, dump, inheritable=False)
+        os.close(own_dump)
+        channel.Sender(sock).send("forked", os.getpid())
+        forked.inheritance.after_fork()
+        config = {**config, "incidents": forked.incidents}
+        _serve(ProcessExecutor(app, config, sock, dump), app, settings, config, sock)
+        atexit._run_exitfuncs()
+        logging.shutdown()
+        code = 0
+    except BaseException:  # noqa: BLE001 - the process exits
+        traceback.print_exc()
+    finally:
+        fork_parent.flush_output()
+        os._exit(code)
+
+
+def _serve(
+    executor: Executor, app: App, settings: Settings, config: dict[str, Any], sock: socket.socket
+) -> None:
+    with _reporting_errors(sock):
+        executor.prepare()
+        loading.reject_green_threads(config)
+        description = {**loading.describe(app, config), "settings": tuple(settings)}
+    # `dictConfig` disables existing loggers by default.
+    logs.log.disabled = False
+    incidents.report(config["incidents"])
+    executor.sender.send("ready", description)
+    executor.serve()
+    if executor.running:
+        guard.kill_own_group()
+    executor.shut_down()
+    incidents.flush()
+
+
+@contextmanager
+def _reporting_errors(sock: socket.socket) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:  # noqa: BLE001 - the supervisor reports it
+        sock.sendall(channel.encode("error", _describe(error)))
+        os._exit(1)
+
+
+def _load(config: dict[str, Any]) -> tuple[App, Settings]:
     app = loading.load(config)
     _configure_logging(config)
     client = app._client
@@ -64,13 +124,12 @@ def _load(config: dict[str, Any], sender: channel.Sender) -> tuple[Executor, dic
         settings.endpoints()
     except ValueError as error:
         raise loading.LoadError(str(error)) from None
-    executor = Executor(app, config["concurrency"], sender)
-    executor.prepare()
-    return executor, {"kinds": sorted(app._tasks), "settings": tuple(settings), "schedules": app._schedules}
+    return app, settings
 
 
 def _configure_logging(config: dict[str, Any]) -> None:
     """Logs to standard error, unless the application has configured logging."""
+    logs.log.disabled = False
     logs.log.setLevel(config["log_level"])
     if not config["django"]:
         logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
@@ -92,9 +151,9 @@ def _describe(error: BaseException) -> str:
 
 def _restore_signals() -> None:
     """Lets `multiprocessing` terminate the processes that a handler forks."""
-    for number in _STOP_SIGNALS:
+    for number in _SUPERVISOR_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
 
 
 if __name__ == "__main__":
-    main(json.loads(sys.argv.pop()))
+    main(*json.loads(sys.argv.pop()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import signal
 import socket
 import sys
@@ -26,8 +27,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     if (args.target is None) == (args.django is None):
         parser.error("specify either MODULE:APP or --django SETTINGS")
-    if args.target and (args.queue or args.backend):
-        parser.error("--backend and --queue require --django")
+    if args.target and args.backend:
+        parser.error("--backend requires --django")
+    if args.pool == "process" and args.processes != 1:
+        parser.error("with --pool process, set the number of processes with --concurrency")
     if args.processes * args.concurrency > _SLOTS_MAX:
         parser.error(f"--processes times --concurrency must not exceed {_SLOTS_MAX}")
     if len(args.label) > _LABELS_MAX:
@@ -58,17 +61,23 @@ def _run(args: argparse.Namespace) -> int:
                 logs.log.warning("TASKD_URL is set: unset it so that clients use the development node")
             os.environ["TASKD_URL"] = node.url
             os.environ.pop("TASKD_BEARER", None)
+        processes, concurrency = args.processes, args.concurrency
+        if args.pool == "process":
+            processes, concurrency = concurrency, 1
         child = {
+            "pool": args.pool,
+            "tasks_max": args.max_tasks_per_process,
+            "memory_max": args.max_memory_per_process,
             "target": args.target,
             "django": args.django,
             "backend": args.backend or "default",
             "queues": args.queue,
-            "concurrency": args.concurrency,
+            "concurrency": concurrency,
             "log_level": args.log_level.upper(),
             "dev_url": node.url if node else None,
         }
         name = _json.truncated(args.name or socket.gethostname(), _NAME_BYTES_MAX)
-        config = Config(args.processes, name, dict(args.label), args.shutdown_timeout, args.kill_grace, child)
+        config = Config(processes, name, dict(args.label), args.shutdown_timeout, args.kill_grace, child)
         return Supervisor(config, node.process if node else None).run()
 
 
@@ -88,10 +97,47 @@ def _parser() -> argparse.ArgumentParser:
             help="run the tasks of the Django project with this settings module",
         )
         add("--backend", metavar="ALIAS", help="entry of Django's TASKS setting (default: default)")
-        add("--queue", metavar="NAME", action="append", default=[], help="Django queue to run (default: all)")
+        add(
+            "--queue",
+            metavar="NAME",
+            type=_names,
+            action="extend",
+            default=[],
+            help="queue to run; repeatable or comma-separated (default: all)",
+        )
+        add(
+            "--pool",
+            choices=["thread", "process"],
+            default="thread",
+            help="run each task in a thread, or in its own forked process (default: thread)",
+        )
         count = _integer(1, _SLOTS_MAX)
-        add("--processes", metavar="N", type=count, default=1, help="handler processes (default: 1)")
-        add("--concurrency", metavar="M", type=count, default=8, help="tasks per process (default: 8)")
+        add(
+            "--processes",
+            metavar="N",
+            type=count,
+            default=1,
+            help="processes of the thread pool (default: 1)",
+        )
+        add(
+            "--concurrency",
+            metavar="M",
+            type=count,
+            default=8,
+            help="tasks per process, or processes with --pool process (default: 8)",
+        )
+        add(
+            "--max-tasks-per-process",
+            metavar="N",
+            type=_integer(1, 10**9),
+            help="replace a process after this many tasks",
+        )
+        add(
+            "--max-memory-per-process",
+            metavar="SIZE",
+            type=_size,
+            help="replace a process whose resident memory exceeds this size after a task, such as 512MiB",
+        )
         add("--name", help="name of the worker (default: the host name)")
         add("--label", metavar="KEY=VALUE", type=_label, action="append", default=[], help="worker label")
         add(
@@ -127,6 +173,22 @@ def _integer(low: int, high: int) -> Callable[[str], int]:
         return int(text)
 
     return integer
+
+
+def _names(text: str) -> list[str]:
+    names = [name.strip() for name in text.split(",")]
+    if not all(names):
+        raise argparse.ArgumentTypeError(f"expected names separated by commas, but got {text!r}")
+    return names
+
+
+def _size(text: str) -> int:
+    # The unit is required, because Celery's corresponding option counts kilobytes.
+    if match := re.fullmatch(r"(\d{1,12}(?:\.\d+)?) ?([kmg])(i?b?)", text.lower()):
+        number, prefix, suffix = match.groups()
+        if size := int(float(number) * (1000 if suffix == "b" else 1024) ** ("kmg".index(prefix) + 1)):
+            return size
+    raise argparse.ArgumentTypeError(f"expected a size such as 512MiB, but got {text!r}")
 
 
 def _label(text: str) -> tuple[str, str]:

@@ -95,7 +95,7 @@ def _binary() -> str:
                 return os.path.abspath(path)
     if found := shutil.which("taskd"):
         return os.path.abspath(found)
-    raise DevError("cannot find taskd in PATH: install the taskd-node wheel, or set TASKD_BIN")
+    raise DevError("cannot find taskd in PATH: set TASKD_BIN to the path of the taskd binary")
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:

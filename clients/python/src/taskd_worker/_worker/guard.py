@@ -7,6 +7,7 @@ import signal
 import struct
 import sys
 import time
+import warnings
 from contextlib import suppress
 from typing import NoReturn
 
@@ -17,6 +18,8 @@ DEADLINE = struct.Struct("d")
 CLOCK_CHECK_SECONDS = 0.25
 
 _PR_SET_PDEATHSIG = 1
+
+_ALL_SIGNALS = signal.valid_signals()
 
 # On macOS, CLOCK_MONOTONIC includes suspension.
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -36,20 +39,33 @@ def signal_on_parent_death(number: int) -> None:
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number), 0, 0, 0)
 
 
+def fork() -> int:
+    """Forks a process in which all signals are blocked, so that it runs no inherited signal handler."""
+    mask, pid = signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_SIGNALS), None
+    try:
+        with warnings.catch_warnings():
+            # Threads are reported once at startup, with their names.
+            warnings.simplefilter("ignore", DeprecationWarning)
+            pid = os.fork()
+        return pid
+    finally:
+        if pid != 0:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
 def start(pipe: int, channel: int) -> None:
     """Forks a process that kills this process group when `pipe` is closed or its last deadline passes.
 
     A thread could not do this while a handler holds the GIL. The parent-death signal is not sufficient
     either: it exists only on Linux, and does not reach the subprocesses of a handler.
     """
-    if os.fork() == 0:
+    if fork() == 0:
         try:
             os.close(channel)
             _watch(pipe)
         finally:
             kill_own_group()
     os.close(pipe)
-    signal_on_parent_death(signal.SIGKILL)
 
 
 def kill_own_group() -> NoReturn:

@@ -6,6 +6,7 @@ import sys
 from typing import Any
 
 from .._app import App
+from . import origin
 
 # The limit of the worker protocol.
 _KINDS_MAX = 1024
@@ -24,7 +25,38 @@ def load(config: dict[str, Any]) -> App:
             f"the app {app.name} defines {len(app._tasks)} tasks, but a worker needs 1 to {_KINDS_MAX}; "
             "its module must import the modules that use @app.task"
         )
+    reject_green_threads(config)
+    modules = [config["django"] or config["target"].partition(":")[0]]
+    modules += [str(task.__module__) for task in app._tasks.values()]
+    origin.packages.update(module.partition(".")[0] for module in modules)
     return app
+
+
+def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
+    """Returns what the supervisor needs to know about the app."""
+    try:
+        kinds = app._kinds(config["queues"])
+    except ValueError as error:
+        raise LoadError(str(error)) from None
+    return {
+        "kinds": kinds,
+        "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
+        "schedules": app._schedules,
+        "has_shutdown_hooks": bool(app._shutdown_hooks),
+    }
+
+
+def reject_green_threads(config: dict[str, Any]) -> None:
+    """Rejects monkey patching under which handlers would never start, or could not be stopped."""
+    modules = ["thread", "threading", "queue"]
+    if config["pool"] == "process":
+        modules += ["os", "select", "signal", "socket", "time"]
+    for name, check in [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")]:
+        if (patcher := sys.modules.get(name)) and any(map(getattr(patcher, check), modules)):
+            raise LoadError(
+                f"workers do not support the monkey patching of {name.partition('.')[0]}: "
+                "move it to a module that only the web server imports"
+            )
 
 
 def _named_app(target: str) -> App:

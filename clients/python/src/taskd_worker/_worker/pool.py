@@ -1,147 +1,41 @@
-"""The supervisor's handler processes."""
+"""Starts, replaces and retires the supervisor's processes."""
 
 from __future__ import annotations
 
-import json
 import math
-import os
 import selectors
-import signal
-import socket
-import subprocess
-import sys
+from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
-from . import channel, guard
-from .channel import Key, Message
+from .channel import Incident, Key, Message
+from .guard import CLOCK_CHECK_SECONDS, clock
 from .logs import log
+from .process import Process, Role, describe_exit
 
 # The delay before a crashed process is replaced doubles with each crash, between these bounds.
 _RESTART_SECONDS_MIN = 0.05
 _RESTART_SECONDS_MAX = 10.0
 
-# A process that has run for this long, or has finished an attempt, resets the delay.
+# A process that has run for this long, or has been given an attempt, resets the delay.
 _STABLE_SECONDS = 30.0
 
+# A fork parent that does not fork within this time is replaced.
+_FORK_SECONDS = 10.0
 
-class Process:
-    """A handler process, which leads its own process group."""
+_EXTRA_LOAD_SECONDS = 600.0
+_EXTRA_IDLE_SECONDS = 30.0
 
-    def __init__(self, pool: Pool, config: dict[str, Any]) -> None:
-        self.attempts: set[Key] = set()
-        self.stopping = 0
-        """The number of attempts that have been asked to stop."""
-        self.ready = False
-        self.killed = False
-        """True if the supervisor has killed the process on purpose."""
-        self.error: str | None = None
-        self.stable_at = guard.clock() + _STABLE_SECONDS
-        self._pool = pool
-        self._decoder = channel.Decoder()
-        self._output = bytearray()
-        self._events = selectors.EVENT_READ
-        self._guard_deadline = math.inf
-        self._socket, theirs = socket.socketpair()
-        guard_fd, self._guard = os.pipe()
-        try:
-            config = {**config, "channel_fd": theirs.fileno(), "guard_fd": guard_fd}
-            self.popen = subprocess.Popen(
-                [sys.executable, "-m", f"{__package__}.child", json.dumps(config)],
-                stdin=subprocess.DEVNULL,
-                pass_fds=(theirs.fileno(), guard_fd),
-                start_new_session=True,
-            )
-        except OSError:
-            self._socket.close()
-            os.close(self._guard)
-            raise
-        finally:
-            theirs.close()
-            os.close(guard_fd)
-        self._socket.setblocking(False)
-        os.set_blocking(self._guard, False)
-        pool.selector.register(self._socket, self._events, self._on_event)
+# Bounds the pending forks and the extra processes that are loading. A burst of short tasks then reuses the
+# first extra processes.
+_STARTING_MAX = 4
 
-    def send(self, *message: object) -> None:
-        """Queues a message. The slots of the process bound the size of the queue."""
-        self._output += channel.encode(*message)
-        self._flush()
-
-    def set_deadline(self, deadline: float, tolerance: float = 0) -> None:
-        """Tells the guard when to kill the process, unless its deadline is at most `tolerance` earlier."""
-        if not deadline - tolerance <= self._guard_deadline <= deadline:
-            with suppress(OSError):
-                os.write(self._guard, guard.DEADLINE.pack(deadline))
-                self._guard_deadline = deadline
-
-    def kill(self) -> None:
-        self.killed = True
-        self._kill_group()
-
-    def request_exit(self) -> None:
-        self.killed, self.ready = True, False
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_WR)
-
-    def close(self) -> None:
-        """Kills the rest of the group after the process has exited, and delivers its last messages."""
-        self._kill_group()
-        while self._events and self._read():
-            pass
-        self._watch(0)
-        self._socket.close()
-        os.close(self._guard)
-
-    def _kill_group(self) -> None:
-        self.ready = False
-        # The guard is a member, so the group's ID cannot be reused before this signal.
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.popen.pid, signal.SIGKILL)
-
-    def _on_event(self, events: int) -> None:
-        if events & selectors.EVENT_WRITE:
-            self._flush()
-        if events & selectors.EVENT_READ and self._events:
-            self._read()
-
-    def _read(self) -> bool:
-        try:
-            data = self._socket.recv(channel.READ_BYTES)
-        except BlockingIOError:
-            return False
-        except OSError:
-            data = b""
-        if not data:
-            self._watch(0)
-            self._kill_group()
-        for message in self._decoder.feed(data):
-            self._pool.on_message(self, message)
-        return bool(data)
-
-    def _flush(self) -> None:
-        if not self._events:
-            return
-        try:
-            del self._output[: self._socket.send(self._output)]
-        except BlockingIOError:
-            pass
-        except OSError:
-            self._output.clear()
-        self._watch(selectors.EVENT_READ | (selectors.EVENT_WRITE if self._output else 0))
-
-    def _watch(self, events: int) -> None:
-        if events != self._events:
-            if events:
-                self._pool.selector.modify(self._socket, events, self._on_event)
-            else:
-                self._pool.selector.unregister(self._socket)
-            self._events = events
+# Bounds the incidents that are waiting for a process to report them.
+_INCIDENTS_MAX = 16
 
 
 class Pool:
-    """Keeps a number of handler processes running."""
+    """Keeps `size` handler processes running, and at most one more process for each of their slots."""
 
     def __init__(
         self,
@@ -149,55 +43,242 @@ class Pool:
         size: int,
         config: dict[str, Any],
         on_message: Callable[[Process, Message], None],
+        on_exit: Callable[[Process, str], None],
     ) -> None:
-        self.selector = selector
-        self.on_message = on_message
-        self.processes: dict[int, Process] = {}
+        self.processes: list[Process] = []
+        self.parents: list[Process] = []
+        self.incidents: deque[Incident] = deque(maxlen=_INCIDENTS_MAX)
+        self.exit_seconds = 0.0
+        """The time that a process has for the application's cleanup."""
+        self.forks: bool = config["pool"] == "process"
+        self.is_shared: bool = config["concurrency"] > 1
+        """True if regular processes run several attempts concurrently."""
+        self.lacks_extras = False
+        """True if extra processes cannot load the app, for example because it binds a port.
+
+        An isolated attempt then waits for a regular process to become idle, and has it to itself.
+        """
+        self._selector = selector
+        self._size = size
+        self._slots: int = size * config["concurrency"]
         self._config = config
-        self._concurrency: int = config["concurrency"]
-        self._restarts = [0.0] * size
-        self._delay = 0.0
+        self._forward = on_message
+        self._on_exit = on_exit
+        self._delay = dict.fromkeys(Role, 0.0)
+        self._start_at = dict.fromkeys(Role, 0.0)
+        self._check_at = 0.0
         self._replacing = True
 
     def slots(self) -> int:
-        return self._concurrency * sum(process.ready for process in self.processes.values())
+        counts = [
+            p.capacity if p.ready and p.role is Role.REGULAR else len(p.attempts) for p in self.processes
+        ]
+        return min(sum(counts), self._slots)
 
-    def choose(self) -> Process | None:
+    def choose(self, isolate: bool) -> Process | None:
         """Returns the least loaded process with a free slot, avoiding those that may soon be killed."""
         best = None
-        for process in self.processes.values():
-            if process.ready and len(process.attempts) < self._concurrency:
-                load = (process.stopping, len(process.attempts))
-                if best is None or load < (best.stopping, len(best.attempts)):
-                    best = process
+        for process in self.processes:
+            if not process.ready or len(process.attempts) >= process.capacity:
+                continue
+            if isolate and self.lacks_extras and not process.attempts:
+                return process
+            if (process.capacity > 1 or process.tainted) if isolate else process.role is Role.EXTRA:
+                continue
+            if not process.attempts:
+                return process
+            if best is None or (process.stopping, len(process.attempts)) < (
+                best.stopping,
+                len(best.attempts),
+            ):
+                best = process
         return best
 
-    def advance(self, now: float) -> float:
-        """Starts the processes that are due, and returns the time at which the next one is."""
-        if self._restarts and self._restarts[0] <= now:
-            del self._restarts[0]
-            try:
-                process = Process(self, self._config)
-                self.processes[process.popen.pid] = process
-            except OSError as error:
-                log.error("cannot start a handler process: %s", error)
-                self._replace(now, crashed=True)
-        return self._restarts[0] if self._restarts else math.inf
+    def occupy(self, process: Process, key: Key, isolate: bool) -> None:
+        if isolate:
+            process.capacity = 1
+        process.attempts.add(key)
+        process.served += 1
+        process.deadline = math.inf
+        if process.served == self._config["tasks_max"]:
+            log.debug("replacing handler process %d after %d tasks", process.pid, process.served)
+            self.retire(process)
 
-    def remove(self, process: Process, now: float) -> None:
-        """Schedules a replacement for a process that has exited."""
-        del self.processes[process.popen.pid]
-        process.close()
-        if now >= process.stable_at:
-            self._delay = 0
-        self._replace(now, crashed=not process.killed)
+    def vacate(self, process: Process, key: Key) -> None:
+        process.attempts.remove(key)
+        if process.retired:
+            self.retire(process)
+        elif process.role is Role.EXTRA:
+            process.deadline = clock() + _EXTRA_IDLE_SECONDS
+        else:
+            process.capacity = self._config["concurrency"]
+
+    def retire(self, process: Process) -> None:
+        """Lets a process finish its attempts and exit."""
+        process.retired, process.ready = True, False
+        self._check_at = 0
+        if not process.attempts:
+            process.request_exit(self.exit_seconds)
+
+    def provide_extras(self, wanted: int, limit: int, now: float) -> int:
+        """Starts processes for `wanted` isolated attempts, and returns how many of them can expect one."""
+        if not self.is_shared and not any(process.tainted for process in self.processes):
+            return wanted
+        extras = [process for process in self.processes if process.role is Role.EXTRA]
+        loading = sum(not process.ready and not process.retired for process in extras)
+        if loading < min(wanted, _STARTING_MAX):
+            if len(extras) < limit and self._has_room():
+                self._start(Role.EXTRA, now)
+            else:
+                self._retire_idle_extra()
+        return max(limit - sum(len(process.attempts) for process in extras), 0)
+
+    def reload(self) -> None:
+        """Imports the application again. The old processes continue until the new ones are ready."""
+        for process in self.parents if self.forks else self.processes:
+            process.outdated = True
+            if not process.ready and not process.retired:
+                process.kill()
+        self._start_at = dict.fromkeys(Role, 0.0)
+        self._check_at = 0
 
     def stop_replacing(self) -> None:
         self._replacing = False
-        self._restarts.clear()
 
-    def _replace(self, now: float, crashed: bool) -> None:
-        if crashed:
-            self._delay = min(max(2 * self._delay, _RESTART_SECONDS_MIN), _RESTART_SECONDS_MAX)
-        if self._replacing:
-            self._restarts = sorted([*self._restarts, now + self._delay if crashed else now])
+    def advance(self, now: float) -> float:
+        """Does everything that is due, and returns the time of the next check."""
+        if now >= self._check_at:
+            self._check_at = now + CLOCK_CHECK_SECONDS
+            for process in [*self.processes, *self.parents]:
+                if now >= process.deadline:
+                    self._on_deadline(process)
+            for parent in self.parents:
+                is_needed = self._replacing and not parent.retired
+                if not is_needed and not any(process.parent is parent for process in self.processes):
+                    self.retire(parent)
+            self._replenish(now)
+            if not self.forks and self.incidents and (reporter := self.choose(isolate=False)):
+                reporter.peer.send("incidents", list(self.incidents))
+                self.incidents.clear()
+        return self._check_at
+
+    def reaped(self, pid: int, code: int) -> None:
+        for process in [*self.processes, *self.parents]:
+            if process.pid == pid:
+                self._remove(process, code)
+
+    def _replenish(self, now: float) -> None:
+        if self.forks and all(parent.outdated for parent in self.parents):
+            self._start(Role.PARENT, now)
+        parent = next((parent for parent in self.parents if parent.ready), None)
+        if self.forks and (not parent or sum(not process.pid for process in self.processes) >= _STARTING_MAX):
+            return
+        # A shared process is replaced while it drains, because one long task would otherwise idle its slots.
+        current = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
+        if sum(not (self.is_shared and p.retired and p.served) for p in current) < self._size:
+            if self._has_room():
+                self._start(Role.REGULAR, now, parent)
+            else:
+                self._retire_idle_extra()
+
+    def _has_room(self) -> bool:
+        return len(self.processes) < self._size + self._slots
+
+    def _retire_idle_extra(self) -> None:
+        idle = [process for process in self.processes if process.role is Role.EXTRA and not process.attempts]
+        if not any(process.retired for process in idle) and (ready := [p for p in idle if p.ready]):
+            self.retire(ready[0])
+
+    def _start(self, role: Role, now: float, parent: Process | None = None) -> None:
+        if not self._replacing:
+            return
+        self._check_at = min(self._check_at, self._start_at[role])
+        if now < self._start_at[role]:
+            return
+        config = {**self._config, "incidents": list(self.incidents) if parent else []}
+        if role is Role.EXTRA:
+            config["concurrency"] = 1
+        try:
+            process = Process(role, config, parent, self._selector, self._on_message)
+        except OSError as error:
+            log.error("cannot start a handler process: %s", error)
+            self._back_off(role, now)
+            return
+        (self.parents if role is Role.PARENT else self.processes).append(process)
+        if parent:
+            process.deadline = now + _FORK_SECONDS
+            self.incidents.clear()
+        elif role is Role.EXTRA:
+            process.deadline = now + _EXTRA_LOAD_SECONDS
+
+    def _on_deadline(self, process: Process) -> None:
+        if process.is_dead:
+            if process.has_vanished():
+                self._remove(process, None)
+        elif process.ready:
+            self.retire(process)
+        else:
+            if process.exiting:
+                log.warning("process %d did not exit in time: killed it", process.pid)
+            elif process.parent and not process.parent.is_dead:
+                log.error("the fork parent %d is not responding: replacing it", process.parent.pid)
+                process.parent.kill()
+            process.kill()
+
+    def _on_message(self, process: Process, message: Message) -> None:
+        match message:
+            case ("forked", pid):
+                if not process.is_dead:
+                    process.pid, process.deadline, self._check_at = pid, math.inf, 0
+            case ("exited", serial, code):
+                for child in [child for child in self.processes if child.serial == serial]:
+                    self._remove(child, code)
+            case ("retire", reason):
+                if not process.retired:
+                    log.info("replacing handler process %d because %s", process.pid, reason)
+                    self.retire(process)
+            case ("tainted",):
+                process.tainted = True
+            case ("error", text):
+                process.error = text
+                if process.role is Role.EXTRA and not self.lacks_extras:
+                    self.lacks_extras = True
+                    log.warning("cannot start another process, so other tasks must wait for isolated tasks")
+            case ("ready", _):
+                if not process.retired:
+                    self._forward(process, message)
+                    self._on_ready(process)
+            case _:
+                self._forward(process, message)
+
+    def _on_ready(self, process: Process) -> None:
+        process.ready, self._check_at = True, 0
+        if process.role is Role.EXTRA:
+            self.lacks_extras = False
+            process.deadline = clock() + _EXTRA_IDLE_SECONDS
+        elif process.role is Role.PARENT:
+            for other in self.processes:
+                other.outdated = True
+            for other in self.parents:
+                if other is not process:
+                    other.retired, other.ready = True, False
+        else:
+            surplus = sum(other.ready and other.role is Role.REGULAR for other in self.processes) - self._size
+            for other in self.processes:
+                if other.outdated and other.ready and (surplus > 0 or other.role is Role.EXTRA):
+                    surplus -= other.role is Role.REGULAR
+                    self.retire(other)
+
+    def _remove(self, process: Process, code: int | None) -> None:
+        (self.parents if process.role is Role.PARENT else self.processes).remove(process)
+        process.close(code)
+        now, self._check_at = clock(), 0
+        if process.served or now >= process.started_at + _STABLE_SECONDS:
+            self._delay[process.role] = 0
+        elif not process.exiting:
+            self._back_off(process.role, now)
+        self._on_exit(process, describe_exit(code))
+
+    def _back_off(self, role: Role, now: float) -> None:
+        self._delay[role] = min(max(2 * self._delay[role], _RESTART_SECONDS_MIN), _RESTART_SECONDS_MAX)
+        self._start_at[role] = now + self._delay[role]

@@ -74,7 +74,7 @@ class Session:
         self.held: dict[Key, dict[str, Any]] = {}
         """The running attempts, with their latest progress and checkpoint."""
         self.ends: dict[Key, bytes] = {}
-        self._identity = {"name": name, "labels": labels}
+        self._identity: dict[str, object] = {"name": name, "labels": labels}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
         self._seq = 0
         self._renew_only = False
@@ -91,6 +91,12 @@ class Session:
         """True if the leader has no more attempts for this session."""
         confirmed = self._seq == 0 or (self._confirmed is not None and self._confirmed[1])
         return self.leaving and confirmed and not self.held and not self.ends
+
+    def set_problems(self, problems: Sequence[str]) -> None:
+        """Sets the problems that all further requests report."""
+        if problems != self._identity.get("problems", []):
+            self._identity["problems"] = problems
+            self._encoded_identity = None
 
     def report(self, key: Key, fields: Mapping[str, Any]) -> None:
         self.held[key].update(fields)

@@ -9,31 +9,31 @@ import signal
 import socket
 import ssl
 import subprocess
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from .._client import Client
 from .._endpoints import Endpoint, Settings
-from .._errors import RequestError
 from .._http import Response
-from .._transport import Request
 from .attempts import Attempts
 from .channel import Message
 from .guard import CLOCK_CHECK_SECONDS, clock
 from .link import Link
 from .logs import log
-from .pool import Pool, Process
+from .placement import Placement
+from .pool import Pool
+from .process import Process, Role, describe_exit
+from .schedules import Schedules
 from .session import Session
 
 # The time allowed for the last request of a shutdown. The default timeouts total less than the 30 s after
 # which Kubernetes kills a container.
 _LEAVE_SECONDS = 2.0
 
-# The time that idle handler processes have for the application's exit handlers.
+# The time that idle handler processes have to exit, without and with shutdown hooks.
 _EXIT_SECONDS = 2.0
+_HOOK_SECONDS = 10.0
 
 # A service manager and a wrapper that forwards signals can both deliver the same request to stop.
 _REPEATED_SIGNAL_SECONDS = 0.2
@@ -43,8 +43,6 @@ _RESPONSE_SECONDS_MAX = 5.0
 # A shorter outage, such as one closed connection, is logged only at debug level.
 _QUIET_OUTAGE_SECONDS = 1.0
 _OUTAGE_LOG_SECONDS = 60.0
-
-_SCHEDULE_SECONDS_MAX = 300.0
 
 
 @dataclass(frozen=True)
@@ -64,12 +62,17 @@ class Supervisor:
         self._node = node
         self._selector = selectors.DefaultSelector()
         self._session = Session(config.name, config.labels)
-        self._pool = Pool(self._selector, config.processes, config.child, self._on_message)
-        self._attempts = Attempts(self._session, self._pool, config.kill_grace)
+        self._pool = Pool(self._selector, config.processes, config.child, self._on_message, self._on_exit)
+        self._pool.exit_seconds = _EXIT_SECONDS
+        self._placement = Placement(self._session, self._pool)
+        self._attempts = Attempts(self._session, self._pool, self._placement, config.kill_grace)
+        self._schedules: Schedules | None = None
+        # Under `nohup`, the worker outlives its terminal.
+        self._needs_terminal = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
         self._link: Link | None = None
         self._description: dict[str, Any] = {}
         self._wakeups, self._waker = socket.socketpair()
-        self._release_at = self._exit_at = math.inf
+        self._release_at = self._exit_at = self._hooks_until = math.inf
         self._signaled_at = 0.0
         self._warn_at = math.inf
         self._warned = False
@@ -81,7 +84,7 @@ class Supervisor:
             self._waker.setblocking(False)
             self._selector.register(self._wakeups, selectors.EVENT_READ, self._on_wakeup)
             signal.set_wakeup_fd(self._waker.fileno(), warn_on_full_buffer=False)
-            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
+            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD):
                 signal.signal(number, lambda *_: None)
             try:
                 while not (self._failed or self._session.has_left or clock() >= self._exit_at):
@@ -107,6 +110,10 @@ class Supervisor:
         if session.leaving and not session.held and not session.ends:
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
         deadline = min(self._attempts.advance(now), self._pool.advance(now), self._release_at, self._exit_at)
+        if self._schedules:
+            session.set_problems(self._schedules.problems)
+            if self._node and self._schedules.problems:
+                self._fail("the app declares an invalid schedule")
         if link := self._link:
             link.advance(now)
             session.slots = self._pool.slots()
@@ -127,6 +134,12 @@ class Supervisor:
         for number in self._wakeups.recv(4096):
             if number in (signal.SIGTERM, signal.SIGINT):
                 self._shut_down(clock())
+            elif number == signal.SIGHUP and not self._session.leaving:
+                if self._needs_terminal and not _has_terminal():
+                    self._shut_down(clock())
+                else:
+                    log.info("reloading the app; running tasks finish in their old processes")
+                    self._pool.reload()
         self._reap()
 
     def _shut_down(self, now: float) -> None:
@@ -136,7 +149,7 @@ class Supervisor:
                 return
             log.info("stopping immediately")
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
-            for process in self._pool.processes.values():
+            for process in self._pool.processes:
                 process.kill()
             return
         timeout, running = self._config.shutdown_timeout, len(self._session.held)
@@ -144,7 +157,7 @@ class Supervisor:
         log.info("shutting down%s", waiting)
         self._session.leaving = True
         self._signaled_at = now
-        self._release_at = now + timeout
+        self._release_at = self._hooks_until = now + timeout
         self._exit_at = self._release_at + self._config.kill_grace + _LEAVE_SECONDS
 
     def _reap(self) -> None:
@@ -157,40 +170,42 @@ class Supervisor:
             if not pid:
                 return
             code = os.waitstatus_to_exitcode(status)
-            if process := self._pool.processes.get(pid):
-                process.popen.returncode = code
-                self._on_exit(process, _describe_exit(code))
-            elif self._node and pid == self._node.pid:
+            if self._node and pid == self._node.pid:
                 self._node.returncode = code
-                self._fail(f"the development node {_describe_exit(code)}; see .taskd/node.log")
+                self._fail(f"the development node {describe_exit(code)}; see .taskd/node.log")
+            else:
+                self._pool.reaped(pid, code)
 
     def _on_exit(self, process: Process, cause: str) -> None:
-        self._pool.remove(process, clock())
-        if not process.killed:
+        if not process.exiting:
+            dump = f"\n{process.dump}" if process.dump else ""
             if process.error or not self._link:
-                message = f"cannot load the app: {process.error or f'the handler process {cause}'}"
+                message = f"cannot load the app: {process.error or f'the handler process {cause}{dump}'}"
                 (log.error if self._link else self._fail)(message)
             else:
+                name = "fork parent" if process.role is Role.PARENT else "handler process"
                 running = f" while running {self._attempts.describe(process)}" if process.attempts else ""
-                log.error("handler process %d %s%s", process.popen.pid, cause, running)
+                log.error("%s %d %s%s%s", name, process.pid, cause, running, dump)
         self._attempts.on_exit(process, cause)
 
     def _on_message(self, process: Process, message: Message) -> None:
-        match message:
-            case ("end", key, members):
-                process.stable_at = 0
-                self._attempts.on_end(key, members)
-            case ("report", key, fields):
-                self._attempts.on_report(key, fields, clock())
-            case ("error", text):
-                process.error = text
-            case ("ready", description):
-                process.ready = not process.killed
-                self._session.kinds = description["kinds"]
-                if self._link is None:
-                    self._description = description
-                    endpoints = Settings(*description["settings"]).endpoints()
-                    self._link = Link(self._selector, endpoints, self._wake, self._on_response)
+        if message[0] != "ready":
+            self._attempts.on_message(message)
+        elif process.role is Role.REGULAR and not process.outdated:
+            description = self._description = message[1]
+            self._session.kinds = description["kinds"]
+            self._placement.at_most_once = description["at_most_once"]
+            if description["has_shutdown_hooks"]:
+                self._pool.exit_seconds = _HOOK_SECONDS
+            if self._link is None:
+                endpoints = Settings(*description["settings"]).endpoints()
+                self._link = Link(self._selector, endpoints, self._wake, self._on_response)
+            elif self._schedules and self._schedules.declared != description["schedules"]:
+                self._schedules.abandon()
+                self._apply_schedules()
+
+    def _apply_schedules(self) -> None:
+        self._schedules = Schedules(Settings(*self._description["settings"]), self._description["schedules"])
 
     def _on_response(self, endpoint: Endpoint, outcome: Response | OSError) -> None:
         if isinstance(outcome, Response) and outcome.status == 200:
@@ -210,17 +225,16 @@ class Supervisor:
         now, session = clock(), self._session
         is_first = not session.lease
         update = session.accept(response, now)
-        self._attempts.start(update.starts, now)
         for key in update.cancel:
             self._attempts.stop(key, "cancelled", now)
+        self._attempts.start(update.starts, now)
         self._link.succeeded()
         # A lease must allow for several tries.
         self._link.timeout = min(_RESPONSE_SECONDS_MAX, max(session.lease / 4, 0.5))
         if is_first:
             kinds = ", ".join([*session.kinds[:16], *["..."] * (len(session.kinds) > 16)])
             log.info("worker %s is connected to %s and runs %s", response.get("worker"), endpoint.url, kinds)
-            if self._description["schedules"]:
-                threading.Thread(target=_apply_schedules, args=(self._description,), daemon=True).start()
+            self._apply_schedules()
         elif self._warned:
             log.info("reconnected to %s", endpoint.url)
         self._warn_at, self._warned = math.inf, False
@@ -259,33 +273,27 @@ class Supervisor:
             log.warning("%d attempts were not reported; the cluster will consider them lost", unreported)
         if self._link:
             self._link.close()
-        self._pool.stop_replacing()
-        for process in self._pool.processes.values():
-            if process.ready and not process.attempts:
-                process.request_exit()
-            else:
+        pool = self._pool
+        pool.stop_replacing()
+        pool.exit_seconds = max(min(pool.exit_seconds, self._hooks_until - clock()), _EXIT_SECONDS)
+        for process in [*pool.processes, *pool.parents]:
+            if process.attempts or not (process.ready or process.retired):
                 process.kill()
-        for _ in range(2):
-            deadline = clock() + _EXIT_SECONDS
-            while self._pool.processes and clock() < deadline:
-                self._poll(deadline)
-            for process in self._pool.processes.values():
+            elif process.role is not Role.PARENT:
+                pool.retire(process)
+        # A fork parent exits after its children. The second round waits for the processes that were killed.
+        for seconds in (pool.exit_seconds, _EXIT_SECONDS):
+            deadline = clock() + seconds
+            while clock() < deadline and (pool.processes or pool.parents):
+                self._poll(min(deadline, pool.advance(clock())))
+            for process in [*pool.processes, *pool.parents]:
                 process.kill()
 
 
-def _apply_schedules(description: Mapping[str, Any]) -> None:
-    client = Client(Settings(*description["settings"]), _SCHEDULE_SECONDS_MAX)
-    for name, body in description["schedules"].items():
-        try:
-            if client.request(Request("PUT", f"/v1/schedules/{name}", body)).get("changed"):
-                log.info("applied the schedule %s", name)
-        except RequestError as error:
-            log.error("cannot apply the schedule %s: %s", name, error)
-
-
-def _describe_exit(code: int) -> str:
-    if code >= 0:
-        return f"exited with code {code}"
-    with suppress(ValueError):
-        return f"was killed by {signal.Signals(-code).name}"
-    return f"was killed by signal {-code}"
+def _has_terminal() -> bool:
+    """Returns false if the process has no controlling terminal, or if that terminal has been closed."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,84 @@
+"""The supervisor's state of one running attempt, and the rules for its outcome."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from .. import _json
+from .._execution import End
+from .channel import TEXT_BYTES_MAX, Key
+from .process import Process
+
+STOP_REASONS = {
+    "cancelled": "it was cancelled",
+    "timed_out": "it exceeded its timeout",
+    "no_progress": "it exceeded its progress timeout",
+    "released": "the worker is shutting down",
+}
+TIMEOUTS = ("timed_out", "no_progress")
+
+
+class Attempt:
+    def __init__(self, key: Key, start: Mapping[str, Any], process: Process, now: float) -> None:
+        self.key = key
+        self.kind: str = start["kind"]
+        self.process = process
+        self.started_ms = int(time.time() * 1000)
+        self.progress_timeout: float = (start.get("progress_timeout_ms") or math.inf) / 1000
+        self.progress_deadline = now + self.progress_timeout
+        self.run_deadline: float = now + (start.get("run_timeout_ms") or math.inf) / 1000
+        self.stop_grace_ms: int | None = start.get("stop_grace_ms")
+        self.kill_at = self.signal_at = math.inf
+        self.signals = 0
+        self.outcome: str | None = None
+        """The outcome that replaces the handler's own, because the handler was asked to stop."""
+        self.returned: End | None = None
+        """The handler's own end, while other code of the attempt may still be running."""
+        self.is_complete = False
+        """True if the handler had succeeded before any request to stop, and left only background threads."""
+        self.stack = ""
+        """The handler's position when it was asked to stop."""
+        self.log = b""
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.key[0]}.{self.key[1]}"
+
+    def deadline(self) -> float:
+        if self.outcome:
+            return min(self.kill_at, self.signal_at)
+        return min(self.run_deadline, self.progress_deadline)
+
+    def stopped(self) -> End:
+        """Returns the end of an attempt that was asked to stop."""
+        own = self.returned or {}
+        if self.is_complete or own.get("outcome") == "declined":
+            return own
+        if self.outcome not in TIMEOUTS:
+            return {"outcome": self.outcome}
+        traceback = own.get("error", {}).get("traceback") or self.stack or self.process.dump
+        return ended(self.outcome, f"the task was stopped because {STOP_REASONS[self.outcome]}", traceback)
+
+    def crashed(self, cause: str) -> End:
+        """Returns the end of an attempt whose process has crashed."""
+        process, message = self.process, f"the handler process {cause}"
+        if process.capacity == 1 and process.peer.undelivered:
+            return ended("declined", message)
+        # In a shared process, even a task that has already returned can be the cause.
+        is_culprit = process.served == 1 or (process.capacity == 1 and not process.tainted)
+        end = ended("lost", message, process.dump) if is_culprit else ended("released", message)
+        return {**end, "isolate": True}
+
+    def with_log(self, end: End) -> End:
+        if self.log and end["outcome"] in ("failed", "lost", *TIMEOUTS) and not end.get("snoozed"):
+            return {**end, "log": self.log.decode(errors="ignore")}
+        return end
+
+
+def ended(outcome: str, message: str, traceback: str = "") -> End:
+    error = {"message": message}
+    if traceback:
+        error["traceback"] = _json.truncated(traceback, TEXT_BYTES_MAX)
+    return {"outcome": outcome, "error": error}

@@ -1,0 +1,93 @@
+"""Forks the processes of the process pool on request, and reports their exit statuses."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+import sys
+from contextlib import suppress
+from typing import NamedTuple
+
+from . import channel, guard
+from .channel import Incident
+from .fork_safety import Inheritance
+from .logs import log
+
+# The channel, the guard's pipe and the pipe for `faulthandler`.
+_DESCRIPTORS_PER_PROCESS = 3
+
+# More than the pending requests can carry.
+_DESCRIPTORS_MAX = 64
+
+
+class Forked(NamedTuple):
+    descriptors: list[int]
+    incidents: list[Incident]
+    inheritance: Inheritance
+
+
+def serve(sock: socket.socket) -> Forked | None:
+    """Returns in each new process, with signals blocked. Returns None in the parent when it should exit."""
+    inheritance = Inheritance()
+    sender, decoder = channel.Sender(sock), channel.Decoder()
+    serials: dict[int, int] = {}
+    received: list[int] = []
+    wakeups, waker = socket.socketpair()
+    waker.setblocking(False)
+    poller = select.poll()
+    poller.register(sock, select.POLLIN)
+    poller.register(wakeups, select.POLLIN)
+    previous = signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
+    sender.send("ready", None)
+    try:
+        while True:
+            if wakeups.fileno() in dict(poller.poll()):
+                wakeups.recv(channel.READ_BYTES)
+                _reap(serials, sender)
+                continue
+            data, arrived, _, _ = socket.recv_fds(sock, channel.READ_BYTES, _DESCRIPTORS_MAX)
+            if not data:
+                return None
+            received += arrived
+            for _, serial, incidents in decoder.feed(data):
+                descriptors = [received.pop(0) for _ in range(_DESCRIPTORS_PER_PROCESS)]
+                pid = _fork()
+                if pid == 0:
+                    return Forked(descriptors, incidents, inheritance)
+                if pid:
+                    serials[pid] = serial
+                for descriptor in descriptors:
+                    os.close(descriptor)
+    except ConnectionError:
+        return None
+    finally:
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, previous or signal.SIG_DFL)
+        for descriptor in [wakeups.detach(), waker.detach(), *received]:
+            os.close(descriptor)
+
+
+def flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(OSError, ValueError, AttributeError):
+            stream.flush()
+
+
+def _fork() -> int | None:
+    flush_output()
+    try:
+        return guard.fork()
+    except OSError as error:
+        log.error("cannot fork a handler process: %s", error)
+        return None
+
+
+def _reap(serials: dict[int, int], sender: channel.Sender) -> None:
+    # Other children belong to the application.
+    for pid in list(serials):
+        exited, status = os.waitpid(pid, os.WNOHANG)
+        if exited:
+            sender.send("exited", serials.pop(pid), os.waitstatus_to_exitcode(status))

@@ -1,0 +1,91 @@
+"""Selects a process for each assignment, and declines those for which none becomes available."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple
+
+from . import channel
+from .attempt import ended
+from .channel import Key
+from .pool import Pool
+from .process import Process
+from .session import Session
+
+# Each extra process is a full interpreter, so a high concurrency must not determine their number. The lower
+# limit applies to repeated attempts, because one crash can make hundreds of tasks suspects.
+_EXTRAS_MAX = 32
+_EXTRAS_FOR_SUSPECTS_MAX = 8
+
+# The time for which an assignment waits for a process that is starting, and for one that is busy.
+_STARTING_SECONDS = 30.0
+_BUSY_SECONDS = 0.5
+
+# The time for which an assignment avoids a process that may soon be killed. It covers the default grace.
+_STOPPING_SECONDS = 2.5
+
+_DECLINED_MS = 2000
+
+# Bounds the task IDs that are retained for nodes before 0.4, which do not track isolation.
+_SUSPECTS_MAX = 10_000
+
+
+class _Assignment(NamedTuple):
+    start: dict[str, Any]
+    isolate: bool
+    received_at: float
+
+
+class Placement:
+    def __init__(self, session: Session, pool: Pool) -> None:
+        self.waiting: dict[Key, _Assignment] = {}
+        """The assignments without a process. They occupy slots, which bound their number."""
+        self.at_most_once: Collection[str] = ()
+        """The kinds that are defined with `on_lost="fail"`."""
+        self._session = session
+        self._pool = pool
+        self._suspects: dict[str, None] = {}
+
+    def add(self, start: dict[str, Any], now: float) -> None:
+        key = (start["attempt"]["task"], start["attempt"]["number"])
+        isolate = start.get("isolate")
+        if isolate is None:
+            isolate = key[0] in self._suspects or start["kind"] in self.at_most_once
+        self.waiting[key] = _Assignment(start, isolate, now)
+
+    def suspect(self, task: str) -> None:
+        self._suspects[task] = None
+        if len(self._suspects) > _SUSPECTS_MAX:
+            del self._suspects[next(iter(self._suspects))]
+
+    def decline(self, key: Key, reason: str | None = None) -> None:
+        """Returns an assignment to the cluster. With a reason, its task is also delayed."""
+        del self.waiting[key]
+        end = (
+            {**ended("declined", reason), "retry_after_ms": _DECLINED_MS}
+            if reason
+            else {"outcome": "declined"}
+        )
+        self._session.end(key, channel.encode_end(end))
+
+    def place(self, now: float) -> Iterator[tuple[Key, dict[str, Any], Process]]:
+        """Yields the assignments that can start, each with the process whose slot it now occupies."""
+        isolated: list[Key] = []
+        for key, (start, isolate, received_at) in list(self.waiting.items()):
+            process = None if isolated and self._pool.lacks_extras else self._pool.choose(isolate)
+            if self._session.leaving or now >= self._session.kill_at:
+                self.decline(key)
+            elif process and (not process.stopping or now >= received_at + _STOPPING_SECONDS):
+                del self.waiting[key]
+                self._pool.occupy(process, key, isolate)
+                yield key, start, process
+            elif now >= received_at + _STARTING_SECONDS:
+                self.decline(key, "no handler process became available in time")
+            elif isolate:
+                isolated.append(key)
+        if isolated:
+            others = [k for k in isolated if k[1] == 1 or self.waiting[k].start["kind"] in self.at_most_once]
+            limit = _EXTRAS_MAX if others else _EXTRAS_FOR_SUSPECTS_MAX
+            for key in isolated[self._pool.provide_extras(len(isolated), limit, now) :]:
+                if now >= self.waiting[key].received_at + _BUSY_SECONDS:
+                    self.decline(key, "the task needs its own process, and the worker has none available")

@@ -1,0 +1,173 @@
+"""Runs the attempts of the thread pool: functions in threads, and async functions on one event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from .. import _execution
+from .._app import App
+from .._execution import End
+from . import channel, event_loop, incidents, subprocesses
+from .channel import Key, Message
+from .executor import POLL_SECONDS_MAX, Executor, format_stack
+from .logs import log
+from .offloading import INHERITED_DAEMON, Work
+from .scopes import Variables
+from .work_queue import WorkQueue
+
+Ended = tuple[Work, End]
+
+
+class ThreadExecutor(Executor):
+    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket) -> None:
+        super().__init__(app, config, sock)
+        self._initial_members: set[int] = set()
+        self._queue: WorkQueue[Work] = WorkQueue()
+        self._threads: dict[Work, int] = {}
+        self._loop_thread = 0
+        self._tasks: dict[Work, asyncio.Task[None]] = {}
+        # The async attempts that have ended in this iteration of the event loop.
+        self._ended: list[Ended] = []
+
+    def serve(self) -> None:
+        # The guard, and helpers that the application has started, belong to no attempt.
+        self._initial_members = subprocesses.members() or set()
+        if not all(task._is_async for task in self._app._tasks.values()):
+            for _ in range(self._concurrency):
+                _start_thread(partial(self._run_queue, Variables()))
+        with suppress(ConnectionError):
+            while data := self._socket.recv(channel.READ_BYTES):
+                for message in self._decoder.feed(data):
+                    match message:
+                        case ("start", starts):
+                            self._start(starts)
+                        case ("stop", key, reason):
+                            self._stop(key, reason)
+                        case ("incidents", reports):
+                            _start_thread(partial(incidents.report, reports))
+
+    def _await(self, awaitable: Awaitable[object]) -> None:
+        asyncio.run_coroutine_threadsafe(asyncio.wait_for(awaitable, None), self._event_loop()).result()
+
+    def _on_leftover(self, description: str) -> Message:
+        return ("tainted",)
+
+    def _start(self, starts: Iterable[dict[str, Any]]) -> None:
+        blocking, asynchronous = [], []
+        for work in map(self._accept, starts):
+            task = self._app._tasks.get(work.context.kind)
+            if task is None:
+                # The process was restarted with other code. The attempt ends without running a handler.
+                self._finish([(work, _execution.run(self._app, work.context))])
+            elif task._is_async:
+                asynchronous.append(work)
+            else:
+                blocking.append(work)
+        self._queue.put(blocking)
+        if asynchronous:
+            self._event_loop().call_soon_threadsafe(self._create_tasks, asynchronous)
+
+    def _stop(self, key: Key, reason: str) -> None:
+        """Asks a handler to stop. The supervisor kills the process if it does not."""
+        if not (work := self.running.get(key)):
+            return
+        thread = self._threads.get(work, 0)
+        if (task := self._tasks.get(work)) and getattr(task.get_coro(), "cr_running", False):
+            thread = self._loop_thread
+        self._send("stopping", key, format_stack(sys._current_frames().get(thread)))
+        self._mark_stopped(key, reason)
+        if self._loop:
+            self._loop.call_soon_threadsafe(self._cancel_task, work)
+
+    def _finish(self, attempts: Iterable[Ended]) -> None:
+        messages = []
+        for work, end in attempts:
+            if self._on_return(work) or work.context.cancelled:
+                _start_thread(partial(self._finish_later, work, end))
+            else:
+                messages += self._end(work, end)
+        self.sender.post(messages)
+
+    def _finish_later(self, work: Work, end: End) -> None:
+        self._wait_for_threads(work, end, time.sleep)
+        # A stopped attempt also waits for daemon threads, and for any subprocess that it may have started.
+        # The supervisor kills the process group after the grace period, which ends this wait.
+        while work.context.cancelled and (
+            work.hold() or (members := subprocesses.members()) is None or members - self._initial_members
+        ):
+            time.sleep(POLL_SECONDS_MAX)
+        self.sender.post(self._end(work, end))
+
+    def _run_queue(self, variables: Variables) -> None:
+        while True:
+            work = self._queue.get()
+            self._threads[work] = threading.get_ident()
+            end = variables.for_attempt().run(self._run, work)
+            del self._threads[work]
+            self._finish([(work, end)])
+
+    def _event_loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            self._loop = event_loop.create(self._concurrency)
+            _start_thread(partial(self._run_loop, self._loop))
+        return self._loop
+
+    def _run_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop_thread = threading.get_ident()
+        while True:
+            event_loop.run(loop)
+
+    def _create_tasks(self, attempts: Iterable[Work]) -> None:
+        for work in attempts:
+            self._create_task(work)
+
+    def _create_task(self, work: Work) -> None:
+        has_ended = False
+
+        async def run() -> None:
+            nonlocal has_ended
+            end = await self._arun(work)
+            self._ended.append((work, end))
+            has_ended = True
+
+        def done(_: object) -> None:
+            del self._tasks[work]
+            # A task that is cancelled before its first step never runs.
+            if not has_ended:
+                self._ended.append((work, {"outcome": "released"}))
+            # One write for all attempts that have ended wakes the supervisor only once.
+            if self._ended:
+                ended, self._ended = self._ended, []
+                self._finish(ended)
+
+        self._tasks[work] = asyncio.create_task(run())
+        self._tasks[work].add_done_callback(done)
+
+    def _cancel_task(self, work: Work) -> None:
+        if task := self._tasks.get(work):
+            task.cancel()
+
+
+def _start_thread(target: Callable[[], None]) -> None:
+    """Starts a thread without which attempts would never end. If it fails, the process is replaced."""
+
+    def exit_on_error(function: Callable[[], None]) -> None:
+        try:
+            function()
+        except BaseException:  # noqa: BLE001 - the process exits
+            log.exception("a thread that runs handlers has failed")
+            os._exit(1)
+
+    thread = threading.Thread(
+        target=exit_on_error, args=(target,), name="taskd-handler", daemon=INHERITED_DAEMON
+    )
+    exit_on_error(thread.start)
