@@ -99,6 +99,7 @@ def test_dev_is_private_and_needs_no_settings(dev: Dev) -> None:
         (None, "no module named 'broken' in"),
         ("import missing_dependency", "No module named 'missing_dependency'"),
         ("app = 1", "has no attribute 'app' of type taskd_worker.App"),
+        ("from shop import app; import gevent.monkey as m; m.patch_all()", "monkey patching of gevent"),
     ],
 )
 def test_an_app_that_cannot_be_loaded_is_reported_once(
@@ -117,3 +118,36 @@ def test_a_rejected_token_is_reported_once(dev: Dev) -> None:
     worker = run(dev.directory, *WORKER, "run", "shop:app", TASKD_URL=url, TASKD_BEARER="wrong")
     assert worker.returncode == 1
     assert re.fullmatch(r".* status 401: .*TASKD_BEARER.*\n", worker.stderr)
+
+
+@pytest.mark.parametrize(
+    ("source", "flags", "message"),
+    [
+        ("import gevent.monkey as m; m.patch_all()", [], "monkey patching of gevent"),
+        ("app.on_startup(lambda: 1 / 0)", [], "ZeroDivisionError"),
+        ("", ["--queue", "default,male"], "has no queue 'male'"),
+    ],
+)
+def test_the_process_pool_reports_a_startup_error_once(
+    tmp_path: Path, source: str, flags: list[str], message: str
+) -> None:
+    (tmp_path / "broken.py").write_text(f"from shop import app\n{source}")
+    worker = run(
+        tmp_path, *WORKER, "run", "broken:app", "--pool=process", *flags, TASKD_URL=f"unix:{tmp_path}/down"
+    )
+    assert (worker.returncode, worker.stderr.count(message)) == (1, 1), worker.stderr
+
+
+def test_an_invalid_schedule_fails_dev_and_is_reported_by_run(dev: Dev, tmp_path: Path) -> None:
+    (tmp_path / "billing.py").write_text(
+        "import taskd_worker\napp = taskd_worker.App('billing')\n"
+        "app.schedule('daily', '0 3 * * *', app.task(name='bill')(lambda: 1).step(), tz='America/NewYork')"
+    )
+    failed = run(tmp_path, *WORKER, "dev", "billing:app", TASKD_BIN=binary())
+    assert (failed.returncode, "America/NewYork" in failed.stderr) == (1, True)
+
+    def status() -> str:
+        return run(dev.directory, binary(), "cluster", "status", TASKD_ADDR="unix:.taskd/taskd.sock").stdout
+
+    with Worker(tmp_path, [*WORKER, "run", "billing:app"], environment(TASKD_URL=dev.url)):
+        until(lambda: "billing-daily" in status(), "the problem")

@@ -1,0 +1,108 @@
+"""An attempt is held by exactly the unfinished work that it has handed to other threads."""
+
+import asyncio
+import queue
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from multiprocessing.pool import ThreadPool
+from types import SimpleNamespace
+from typing import Any
+
+import anyio.to_thread
+import pytest
+from asgiref.sync import sync_to_async
+from processes import until
+from taskd_worker._worker import offloading
+from taskd_worker._worker.offloading import Hold, Work
+
+
+@pytest.fixture(autouse=True)
+def tracking(monkeypatch: pytest.MonkeyPatch) -> None:
+    for target, name in [(threading.Thread, "start"), (ThreadPoolExecutor, "submit"), (Future, "__init__")]:
+        monkeypatch.setattr(target, name, getattr(target, name))
+    offloading.install()
+
+
+class Custom:
+    def __init__(self) -> None:
+        self.jobs: queue.Queue[Any] = queue.Queue()
+
+    def serve(self) -> None:
+        for future, job in iter(self.jobs.get, None):
+            future.set_result(job())
+
+    def submit(self, job: Callable[[], None]) -> None:
+        self.jobs.put((Future(), job))
+
+
+@pytest.fixture
+def pools() -> Iterator[Any]:
+    with ExitStack() as stack:
+        custom = Custom()
+        threading.Thread(target=custom.serve).start()
+        stack.callback(custom.jobs.put, None)
+        futures, threads = stack.enter_context(ThreadPoolExecutor(2)), stack.enter_context(ThreadPool(1))
+        yield SimpleNamespace(futures=futures, threads=threads, custom=custom)
+
+
+WAYS = {
+    "asyncio": (Hold.ALWAYS, lambda _, job: asyncio.to_thread(job)),
+    "anyio": (Hold.ALWAYS, lambda _, job: anyio.to_thread.run_sync(job)),
+    "asgiref": (Hold.ALWAYS, lambda _, job: sync_to_async(job)()),
+    "futures": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(job)),
+    "nested": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
+    "custom": (Hold.ALWAYS, lambda pools, job: pools.custom.submit(job)),
+    "apply": (Hold.ALWAYS, lambda pools, job: pools.threads.apply_async(job)),
+    "map": (Hold.ALWAYS, lambda pools, job: pools.threads.map_async(job, [1])),
+    "imap": (Hold.ALWAYS, lambda pools, job: pools.threads.imap(job, [1])),
+    "thread": (Hold.LIMITED, lambda _, job: threading.Thread(target=job).start()),
+    "daemon": (Hold.IF_STOPPED, lambda _, job: threading.Thread(target=job, daemon=True).start()),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> None:
+    expected, offload = WAYS[way]
+
+    async def attempt() -> None:
+        started, finish = threading.Event(), threading.Event()
+        work = Work(SimpleNamespace(id="a", attempt=1))
+
+        def job(*_: object) -> None:
+            started.set()
+            finish.wait(60)
+
+        async def handler() -> None:
+            offloading.owner.set(work)
+            if asyncio.iscoroutine(result := offload(pools, job)):
+                await result
+
+        task = asyncio.create_task(handler())
+        assert await asyncio.to_thread(started.wait, 60)
+        task.cancel()
+        await asyncio.wait([task], timeout=0.1)
+        held = work.hold()
+        finish.set()
+        assert held is expected
+        await asyncio.to_thread(until, lambda: not work.hold(), "the end of the work")
+
+    async def twice() -> None:
+        # The second attempt reuses the threads of the first.
+        await attempt()
+        await attempt()
+
+    asyncio.run(twice())
+
+
+def test_an_idle_consumer_does_not_hold_a_handler_that_has_returned() -> None:
+    work, consumer = Work(SimpleNamespace(id="a", attempt=1)), Custom()
+    token = offloading.owner.set(work)
+    try:
+        threading.Thread(target=consumer.serve).start()
+        work.has_returned = True
+        until(lambda: work.hold() is Hold.IF_STOPPED, "the idle consumer")
+    finally:
+        offloading.owner.reset(token)
+        consumer.jobs.put(None)

@@ -1,0 +1,220 @@
+"""Isolation, interruption and replacement of handler processes, in both pools."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import hazards
+import pytest
+from processes import WORKER, Dev, Worker, binary, environment, until
+from taskd_worker import Handle, TaskFailed
+from taskd_worker._endpoints import Settings
+
+both_pools = pytest.mark.parametrize("pool", ["thread", "process"])
+
+
+class Site:
+    def __init__(self, dev: Dev, directory: Path) -> None:
+        self.dev, self.directory = dev, directory
+        hazards.app._client.reconfigure(Settings(dev.url, "", None))
+
+    def worker(self, pool: str, concurrency: int, *flags: str, module: str = "hazards") -> Worker:
+        command = [*WORKER, "run", f"{module}:app", "--pool", pool, "--concurrency", str(concurrency), *flags]
+        return Worker(
+            self.directory, [*command, "--shutdown-timeout=10s"], environment(TASKD_URL=self.dev.url)
+        )
+
+    def notes(self, name: str) -> list[str]:
+        path = self.directory / name
+        return path.read_text().split() if path.exists() else []
+
+    def started(self, handle: Handle[Any], call: int = 1) -> int:
+        return int(until(lambda: self.notes(handle.id)[call - 1 :], "the handler")[0])
+
+    def open(self, gate: str) -> None:
+        (self.directory / gate).touch()
+
+    def logs(self, handle: Handle[Any]) -> str:
+        env = environment(TASKD_ADDR="unix:.taskd/taskd.sock")
+        command = [binary(), "task", "logs", handle.id]
+        return subprocess.check_output(
+            command, cwd=self.dev.directory, env=env, text=True, stderr=subprocess.STDOUT, timeout=60
+        )
+
+
+@pytest.fixture
+def site(dev: Dev, tmp_path: Path) -> Iterator[Site]:
+    yield Site(dev, tmp_path)
+    # After a failure, a blocked task would occupy the workers of later tests.
+    for task in dev.get("/v1/tasks?kind=hazards.hold")["tasks"]:
+        hazards.app.handle(task["id"]).cancel()
+
+
+def failure(handle: Handle[Any]) -> TaskFailed:
+    with pytest.raises(TaskFailed) as raised:
+        handle.result(90)
+    return raised.value
+
+
+def stat(pid: int) -> list[str]:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+    except OSError:
+        return ["Z"]
+
+
+def wait_for_exit(*pids: int) -> None:
+    until(lambda: all(stat(pid)[0] == "Z" for pid in pids), f"the exit of {pids}")
+
+
+@contextmanager
+def signaled(pid: int, number: int) -> Iterator[None]:
+    os.kill(pid, number)
+    try:
+        yield
+    finally:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+def test_the_process_pool_raises_in_the_handler_and_spares_other_tasks(site: Site) -> None:
+    with site.worker("process", 6, "--kill-grace", "60s"):
+        assert hazards.use_main_thread.submit().result(60)
+        assert hazards.use_loop.submit().result(60)
+        healthy = hazards.hold.submit("go")
+        hang, ahang = hazards.hang.using(timeout="2s"), hazards.ahang.using(timeout="2s")
+        for handle, function, cleanup in [
+            (hang.submit("sleep"), "stuck", ["Interrupted"]),
+            (hang.submit("reporting"), "stuck", ["Interrupted"]),
+            (ahang.submit("sleep"), "stuck", ["Interrupted"]),
+            (ahang.submit("await"), "ahang", ["CancelledError"]),
+            (hang.using(stop_grace="3s").submit("native"), "stuck", []),
+        ]:
+            error = failure(handle)
+            assert (error.state, site.notes(handle.id)) == ("timed_out", cleanup)
+            assert f"in {function}" in error.traceback
+        assert "SIGSEGV" in failure(hazards.crash.submit()).message
+        site.open("go")
+        assert [str(healthy.result(60))] == site.notes(healthy.id)
+
+
+@pytest.mark.parametrize("fault", ["crash", "hang"])
+def test_a_task_is_exposed_to_its_neighbors_only_once(site: Site, fault: str) -> None:
+    culprit = hazards.crash.step() if fault == "crash" else hazards.hang.using(timeout="1s").step("sleep")
+    with site.worker("thread", 4, "--kill-grace", "1s"):
+        healthy, once = hazards.hold.submit("go"), hazards.hold.using(on_lost="fail").submit("go")
+        assert site.started(healthy) != site.started(once)
+        error = failure(culprit.submit())
+        assert "SIGSEGV" in error.message if fault == "crash" else "in stuck" in error.traceback
+        assert len({site.started(healthy, 2), site.started(once), hazards.pid.submit().result(60)}) == 3
+        site.open("go")
+        hazards.app.results([healthy, once], 60)
+        assert (len(site.notes(healthy.id)), len(site.notes(once.id))) == (2, 1)
+
+
+def test_an_app_that_loads_only_once_still_runs_isolated_tasks(site: Site) -> None:
+    (site.directory / "single.py").write_text("from hazards import app\nopen('lock', 'x')")
+    with site.worker("thread", 4, module="single") as worker:
+        first = hazards.hold.submit("go")
+        pid = site.started(first)
+        once = hazards.hold.using(on_lost="fail").submit("go")
+        until(lambda: "FileExistsError" in worker.log(), "the error")
+        assert not site.notes(once.id)
+        site.open("go")
+        assert once.result(60) == pid
+
+
+@both_pools
+def test_an_isolated_task_never_meets_the_leftovers_of_another(site: Site, pool: str) -> None:
+    with site.worker(pool, 1):
+        leave = hazards.leave.using(on_lost="fail")
+        pids = [leave.submit(what).result(60) for what in ("", "thread", "timer", "coroutine", "")]
+    assert (pids[0], len(set(pids))) == (pids[1], 4)
+
+
+@both_pools
+def test_an_attempt_keeps_its_lock_for_a_plain_thread(site: Site, pool: str) -> None:
+    with site.worker(pool, 2):
+        first = hazards.delegate.using(lock="thread").submit("go")
+        site.started(first)
+        second = hazards.pid.using(lock="thread").submit()
+        hazards.pid.submit().result(60)
+        assert (first.status().state, second.status().state) == ("running", "queued")
+        site.open("go")
+        hazards.app.results([first, second], 60)
+
+
+@both_pools
+def test_logs_are_bounded_and_survive_a_crash(site: Site, pool: str) -> None:
+    with site.worker(pool, 1):
+        failed, crashed = hazards.fail.submit(200), hazards.crash.using(on_lost="fail").submit()
+        assert (failure(failed).type, failure(crashed).state) == ("KeyboardInterrupt", "lost")
+    assert [f"line {number}\n" in site.logs(failed) for number in (0, 199)] == [False, True]
+    assert [text in site.logs(crashed) for text in ("about to crash", "line 199")] == [True, False]
+
+
+@pytest.mark.parametrize(("pool", "concurrency"), [("thread", 4), ("process", 1)])
+def test_recycling_runs_the_shutdown_hooks(site: Site, pool: str, concurrency: int) -> None:
+    with site.worker(pool, concurrency, "--max-tasks-per-process=3", "--max-memory-per-process=100MiB"):
+        pids = [hazards.pid.submit(leak).result(60) for leak in (0, 0, 0, 100, 0)]
+    assert [pids.index(pid) for pid in pids] == [0, 0, 0, 3, 4]
+    assert [site.notes(f"shutdown-{pid}") for pid in set(pids)] == [["first", "True"]] * 3
+
+
+@both_pools
+def test_sighup_reloads_without_losing_work(site: Site, pool: str) -> None:
+    source = site.directory / "release.py"
+    source.write_text("from hazards import app")
+    with site.worker(pool, 2, module="release") as worker:
+        running = hazards.hold.submit("go")
+        old = site.started(running)
+        source.write_text("import a_missing_module_name")
+        worker.process.send_signal(signal.SIGHUP)
+        until(lambda: "a_missing_module_name" in worker.log(), "the failed reload")
+        assert hazards.pid.submit().result(60) > 0
+        source.write_text("from hazards import app, pid\npid._function = lambda: -1")
+        os.killpg(old, signal.SIGHUP)
+        worker.process.send_signal(signal.SIGHUP)
+        until(lambda: hazards.pid.submit().result(60) == -1, "the new code")
+        site.open("go")
+        assert running.result(60) == old
+        wait_for_exit(old)
+
+
+def test_a_worker_offers_only_its_queues(site: Site) -> None:
+    other = hazards.pid.submit()
+    with site.worker("process", 1, "--queue", "mail"):
+        hazards.mail.submit().result(60)
+        assert other.status().state == "queued"
+    other.cancel()
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_tasks_run_and_stop_without_the_fork_parent(site: Site, number: int) -> None:
+    with site.worker("process", 2):
+        healthy, cancelled = hazards.hold.submit("go"), hazards.hold.submit("never", spawn=True)
+        pids = [site.started(healthy), site.started(cancelled)]
+        with signaled(int(stat(pids[0])[1]), number):
+            cancelled.cancel()
+            assert failure(cancelled).state == "cancelled"
+            wait_for_exit(pids[1], int(site.notes(f"{cancelled.id}-subprocess")[0]))
+            assert hazards.pid.submit().result(60) not in pids
+        site.open("go")
+        assert healthy.result(60) == pids[0]
+
+
+def test_tasks_die_with_the_supervisor_while_the_fork_parent_is_stopped(site: Site) -> None:
+    worker = site.worker("process", 1).__enter__()
+    try:
+        handle = hazards.hold.using(on_lost="fail").submit("never", spawn=True)
+        pid = site.started(handle)
+        parent = int(stat(pid)[1])
+        os.kill(parent, signal.SIGSTOP)
+    finally:
+        worker.process.kill()
+        worker.process.wait()
+    wait_for_exit(pid, parent, int(site.notes(f"{handle.id}-subprocess")[0]))
