@@ -198,7 +198,7 @@ def test_a_snoozed_task_waits_for_the_test() -> None:
     with app.testing() as tasks:
         handle = poll.submit()
         tasks.run()
-        assert (handle.status().state, handle.status().attempts) == ("retrying", 2)
+        assert (handle.status().state, handle.status().attempts) == ("scheduled", 2)
         with pytest.raises(RuntimeError, match="has snoozed 1000 times"):
             for _ in range(1000):
                 tasks.run()

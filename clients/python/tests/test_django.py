@@ -1,7 +1,6 @@
 """The `django.tasks` backend, with Django 6 or with the backport."""
 
 import asyncio
-import json
 import os
 from collections.abc import Iterator
 from datetime import date, timedelta
@@ -10,12 +9,13 @@ from typing import Any
 
 import django
 import pytest
+from asgiref.sync import sync_to_async
 from django.core import checks
 from django.db import connection, transaction
 from django.test import override_settings
 from django.utils import timezone
 from processes import WORKER, Dev, Worker, environment, until
-from taskd_worker import App, TaskFailed
+from taskd_worker import App, TaskFailed, _django_db
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "mailer.settings"
 django.setup()
@@ -127,7 +127,7 @@ def test_options_and_keys_belong_to_one_function(app: App, dev: Dev) -> None:
     assert id not in (enqueue(tasks.deliver, "b", ""), enqueue(tasks.send, "", unique="a"))
     spec = dev.get(f"/v1/tasks/{id}")["spec"]
     assert (spec["name"], spec["priority"]) == ("mailer.tasks.deliver", 3)
-    assert '"mailer.tasks.deliver"' in json.dumps(spec["rules"]), "the function has its own rate key"
+    assert spec["rules"]["keys"]["rate_key"] == "mailer.mailer.tasks.deliver"
 
 
 @pytest.mark.parametrize(("how", "attempts", "error"), [("reset", 4, "OSError"), ("bug", 2, "KeyError")])
@@ -164,3 +164,19 @@ def test_other_backends_ignore_the_options(tmp_path: Path, monkeypatch: pytest.M
 @pytest.mark.parametrize("task", [tasks.app_inherits_connection, tasks.async_inherits_connection])
 def test_connections_are_closed_between_tasks_of_an_app(app: App, worker: Worker, task: Any) -> None:
     assert [task.submit().result(30) for _ in range(2)] == [False, False]
+
+
+def test_overlapping_async_tasks_replace_only_a_broken_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+
+    def attempt(query: Any = tasks.inherits_connection.call) -> bool:
+        with _django_db.in_shared_thread():
+            return asyncio.run(sync_to_async(query)())
+
+    with _django_db.in_shared_thread():
+        assert [attempt(), attempt()] == [False, True]
+        monkeypatch.setattr("django.db.backends.sqlite3.base.DatabaseWrapper.is_usable", lambda _: False)
+        attempt(lambda: setattr(connection, "errors_occurred", True))
+        assert not attempt()

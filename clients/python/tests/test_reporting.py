@@ -15,6 +15,7 @@ from taskd_worker import App, Interrupted, Retry, Snooze
 def record(event, hint):
     error, retries = event["exception"]["values"][-1], event["contexts"]["taskd"]["retries_left"]
     print(json.dumps([event["transaction"], error["type"], retries, event.get("user", {}).get("id")]))
+    return event
 
 class Discard(sentry_sdk.Transport):
     def capture_envelope(self, envelope): pass

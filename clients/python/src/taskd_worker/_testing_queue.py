@@ -12,10 +12,10 @@ from typing import Any
 from . import _execution
 from ._context import Context
 
-UNFINISHED = ("blocked", "queued", "retrying", "running")
+UNFINISHED = ("blocked", "queued", "scheduled", "running")
 
-# The cluster's retries for a failure callback.
-_CALLBACK_RETRIES = 3
+# The default of `tasks.on_failure_retries`.
+_CALLBACK_RETRIES = 5
 
 # Ends a wait for a task that always snoozes.
 _SNOOZES_MAX = 1000
@@ -122,7 +122,7 @@ class Queue:
         """Queues the snoozed tasks."""
         while self._snoozed:
             record = self._snoozed.pop()
-            if record.state == "retrying":
+            if record.state == "scheduled":
                 record.state = "blocked"
                 self._enqueue(record)
                 if record.snoozes >= _SNOOZES_MAX:
@@ -162,7 +162,7 @@ class Queue:
                 dependent.blockers -= 1
                 self._enqueue(dependent)
         elif end.get("snoozed"):
-            record.state, record.end = "retrying", {}
+            record.state, record.end = "scheduled", {}
             record.snoozes += 1
             self._snoozed.append(record)
         elif context.retries_left and not end["permanent"]:
