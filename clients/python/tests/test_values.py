@@ -3,6 +3,7 @@
 import functools
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 from billing import Currency, Line, Session, with_session
+from processes import environment
 from taskd_worker import App, TaskdError, TaskFailed, chain
 
 if TYPE_CHECKING:
@@ -98,6 +100,11 @@ def test_an_unresolved_annotation_affects_only_its_parameter(caplog: pytest.LogC
     with app.testing():
         assert shift.submit([1, 2], DAY, None).result() == date(2030, 1, 5)
     assert caplog.text.count("argument 'days' of a.shift is ignored: name 'Sequence' is not defined") == 1
+
+
+def test_pydantic_is_loaded_before_a_worker_forks() -> None:
+    script = "import sys, taskd_worker; taskd_worker.App('a', typed=True); sys.modules['pydantic.main']"
+    subprocess.run([sys.executable, "-c", script], env=environment(), check=True, timeout=120)
 
 
 def test_only_typed_apps_need_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,8 @@ def require_pydantic() -> None:
         raise ImportError(message) from error
     if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC_MIN:
         raise ImportError(message)
+    # pydantic loads most of its code on first use. Every forked process would repeat that in its first task.
+    pydantic.TypeAdapter(datetime)
 
 
 class Codec:
