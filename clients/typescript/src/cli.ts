@@ -2,13 +2,13 @@
 // The command `taskd-worker`.
 
 import { readFileSync } from "node:fs";
-import { isatty } from "node:tty";
 
 import { messageOf } from "./errors.js";
 import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
 import { withDevNode } from "./worker/dev.js";
 import { setLevel } from "./worker/log.js";
 import { supervise } from "./worker/supervisor.js";
+import { watchTerminal } from "./worker/terminal.js";
 
 async function run(invocation: Invocation): Promise<void> {
   if (invocation.command === "help") return console.log(USAGE.trimEnd());
@@ -33,10 +33,10 @@ async function run(invocation: Invocation): Promise<void> {
     });
   }
   const reloads = new EventTarget();
-  const terminals = [0, 1, 2].filter(isatty);
+  const isTerminalClosed = watchTerminal();
   // SIGHUP also reports that the terminal was closed.
   process.on("SIGHUP", () =>
-    terminals.every(isatty) ? reloads.dispatchEvent(new Event("reload")) : drain.abort(),
+    isTerminalClosed() ? drain.abort() : reloads.dispatchEvent(new Event("reload")),
   );
   const work = (devUrl?: string): Promise<void> =>
     supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal, reloads });

@@ -68,7 +68,8 @@ describe("handler processes", { timeout: 500_000 }, () => {
 
   for (const how of ["script", "native"]) {
     it(`times out only the task that blocks the event loop (${how})`, async () => {
-      const neighbor = await hesitate.using({ timeout: "2s" }).submit();
+      // The longer timeout expires just before the process is killed.
+      const neighbor = await hesitate.using({ timeout: how === "script" ? 3900 : 2000 }).submit();
       const culprit = await block.using({ timeout: "2s" }).submit(how, neighbor.id);
       start();
       await assert.rejects(culprit.result(WAIT), { state: "timed_out" });

@@ -14,6 +14,7 @@ import { captureOutput } from "./capture.js";
 import { LoadError, loadApp } from "./load.js";
 import { type Command, type Event, FD, PROBE, type Probe, readMessages } from "./messages.js";
 import { killGroup } from "./system.js";
+import { watchTerminal } from "./terminal.js";
 import { Threads } from "./threads.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
@@ -202,6 +203,7 @@ function obey(runtime: Runtime, command: Command): void {
 
 // Service managers signal every process of a service, but the supervisor decides when handlers stop.
 for (const signal of ["SIGTERM", "SIGINT", "SIGHUP"]) process.on(signal, () => undefined);
+watchTerminal();
 
 // The empty options keep the application's loaders out of the thread.
 const watchdog = new Worker(new URL("./watchdog.js", import.meta.url), { execArgv: [], env: {} });

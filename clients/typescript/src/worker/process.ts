@@ -76,6 +76,7 @@ export class HandlerProcess {
   #started = 0;
   /** The value of `#started` at the last check, if attempts were waiting to start. */
   #stalledAt: number | undefined;
+  #isBlocked = false;
   #isRetired = false;
   #lastKind: string | undefined;
   /** The attempts that have yet to be sent. Those of one response share a command. */
@@ -165,7 +166,9 @@ export class HandlerProcess {
       attempt.stop = reason;
       this.#stopping++;
       this.#send({ type: "abort", key, reason });
-      if (isTimeout(reason)) attempt.timers.probe = startTimer(BLOCKED_MS, () => this.#probe(attempt));
+      // If the loop is known to be blocked, the process may be killed before another delay has passed.
+      if (this.#isBlocked) this.#probe(attempt);
+      else attempt.timers.probe = startTimer(BLOCKED_MS, () => this.#probe(attempt));
       this.#listener.pause();
     }
     // A shutdown has its own deadline, so it also shortens a grace period that has already begun.
@@ -226,6 +229,8 @@ export class HandlerProcess {
 
   /** Finds out whether the attempt exceeded its time limit because another task blocks the event loop. */
   #probe(attempt: Attempt): void {
+    this.#isBlocked = true;
+    if (!attempt.stop || !isTimeout(attempt.stop)) return;
     attempt.blocked = { by: this.#running() > 1 ? "unknown" : "itself" };
     this.#sendToWatchdog("identify");
   }
@@ -295,6 +300,7 @@ export class HandlerProcess {
       }
       return;
     }
+    if (event.type === "aborted" || event.type === "end") this.#isBlocked = false;
     const { key } = event;
     const attempt = this.#attempts.get(key);
     // A handler can leave a timer behind that reports progress after the end.
