@@ -9,18 +9,25 @@ from contextlib import ExitStack
 from multiprocessing.pool import ThreadPool
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import anyio.to_thread
 import pytest
 from asgiref.sync import sync_to_async
 from processes import until
 from taskd_worker._worker import offloading
-from taskd_worker._worker.offloading import Hold, Work
+from taskd_worker._worker.work import Hold, Work, owner
 
 
 @pytest.fixture(autouse=True)
 def tracking(monkeypatch: pytest.MonkeyPatch) -> None:
-    for target, name in [(threading.Thread, "start"), (ThreadPoolExecutor, "submit"), (Future, "__init__")]:
+    for target, name in [
+        (threading.Thread, "start"),
+        (ThreadPoolExecutor, "submit"),
+        (Future, "__init__"),
+        (queue.Queue, "get"),
+        (queue.Queue, "put"),
+    ]:
         monkeypatch.setattr(target, name, getattr(target, name))
     offloading.install()
 
@@ -43,6 +50,8 @@ def pools() -> Iterator[Any]:
         custom = Custom()
         threading.Thread(target=custom.serve).start()
         stack.callback(custom.jobs.put, None)
+        custom.submit(int)
+        until(custom.jobs.empty, "the consumer")
         futures, threads = stack.enter_context(ThreadPoolExecutor(2)), stack.enter_context(ThreadPool(1))
         yield SimpleNamespace(futures=futures, threads=threads, custom=custom)
 
@@ -54,6 +63,7 @@ WAYS = {
     "futures": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(job)),
     "nested": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
     "custom": (Hold.ALWAYS, lambda pools, job: pools.custom.submit(job)),
+    "queue": (Hold.IF_STOPPED, lambda pools, job: pools.custom.jobs.put((Mock(), job))),
     "apply": (Hold.ALWAYS, lambda pools, job: pools.threads.apply_async(job)),
     "map": (Hold.ALWAYS, lambda pools, job: pools.threads.map_async(job, [1])),
     "imap": (Hold.ALWAYS, lambda pools, job: pools.threads.imap(job, [1])),
@@ -75,7 +85,7 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
             finish.wait(60)
 
         async def handler() -> None:
-            offloading.owner.set(work)
+            owner.set(work)
             if asyncio.iscoroutine(result := offload(pools, job)):
                 await result
 
@@ -98,11 +108,11 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
 
 def test_an_idle_consumer_does_not_hold_a_handler_that_has_returned() -> None:
     work, consumer = Work(SimpleNamespace(id="a", attempt=1)), Custom()
-    token = offloading.owner.set(work)
+    token = owner.set(work)
     try:
         threading.Thread(target=consumer.serve).start()
         work.has_returned = True
         until(lambda: work.hold() is Hold.IF_STOPPED, "the idle consumer")
     finally:
-        offloading.owner.reset(token)
+        owner.reset(token)
         consumer.jobs.put(None)

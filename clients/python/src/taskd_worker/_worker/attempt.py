@@ -38,7 +38,8 @@ class Attempt:
         self.returned: End | None = None
         """The handler's own end, while other code of the attempt may still be running."""
         self.is_complete = False
-        """True if the handler had succeeded before any request to stop, and left only background threads."""
+        """True if the handler's own end applies even after a stop, because only background work remains."""
+        self.ends_on_exit = False
         self.stack = ""
         """The handler's position when it was asked to stop."""
         self.log = b""

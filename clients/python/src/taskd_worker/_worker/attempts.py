@@ -107,11 +107,8 @@ class Attempts:
             self._record(f"the handler process {cause}", attempts, process.dump)
         for attempt in attempts:
             end = kill if process.exiting else attempt.crashed(cause)
-            if attempt.outcome:
-                end = {**attempt.stopped(), "isolate": end.get("isolate", False)}
-                # A handler that returns reports its own timeout.
-                if attempt.outcome in TIMEOUTS and attempt.returned is None:
-                    self._record(end["error"]["message"], [attempt], end["error"].get("traceback", ""))
+            if attempt.outcome or attempt.ends_on_exit:
+                end = {**self._stopped(attempt), "isolate": end.get("isolate", False)}
             if end.get("isolate"):
                 self._placement.suspect(attempt.key[0])
             self._end(attempt, channel.encode_end(attempt.with_log(end)))
@@ -167,17 +164,27 @@ class Attempts:
             self._kills[attempt.process] = {**end, "isolate": True}
 
     def _on_end(self, attempt: Attempt, members: bytes) -> None:
-        if attempt.outcome:
+        process = attempt.process
+        if attempt.outcome or (self._pool.forks and process.tainted):
             attempt.returned, attempt.signal_at = channel.decode_end(members), math.inf
-            if self._pool.forks:
-                # The exception may have left any library in an inconsistent state, such as a connection with
-                # an unread response. The attempt ends with its process, which also stops all of its threads.
-                attempt.process.request_exit(self._pool.exit_seconds)
+            attempt.is_complete |= not attempt.outcome
+            if self._pool.forks and not process.is_dead:
+                # An interruption may leave any library in an inconsistent state, such as a connection with an
+                # unread response. The attempt ends with its process, which also stops all of its threads.
+                attempt.ends_on_exit = True
+                process.request_exit(self._pool.exit_seconds)
                 return
-            members = channel.encode_end(attempt.with_log(attempt.stopped()))
+            members = channel.encode_end(attempt.with_log(self._stopped(attempt)))
         elif attempt.log and not members.startswith(channel.SUCCEEDED):
             members = channel.encode_end(attempt.with_log(channel.decode_end(members)))
         self._end(attempt, members)
+
+    def _stopped(self, attempt: Attempt) -> End:
+        end = attempt.stopped()
+        # A handler that raises an exception reports its own timeout.
+        if end["outcome"] in TIMEOUTS and "error" not in (attempt.returned or {}):
+            self._record(end["error"]["message"], [attempt], end["error"].get("traceback", ""))
+        return end
 
     def _end(self, attempt: Attempt, members: bytes) -> None:
         del self._running[attempt.key]

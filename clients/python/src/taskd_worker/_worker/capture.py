@@ -8,6 +8,7 @@ from collections.abc import Callable
 from . import offloading
 from .channel import TEXT_BYTES_MAX
 from .logs import log
+from .work import current
 
 _FORMATTER = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
 
@@ -18,7 +19,7 @@ def install(send: Callable[..., None]) -> None:
     ) -> None:
         # The application's handlers come first, because their filters may redact the record.
         original(logger, record)
-        if logger is not log and (work := offloading.current()):
+        if logger is not log and (work := current()):
             try:
                 line = _FORMATTER.format(record) + "\n"
             except Exception:  # noqa: BLE001 - logging never raises for a malformed record

@@ -15,7 +15,7 @@
 |                 | `returned, key, (end, is_complete)` | The attempt is waiting for other threads          |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
-|                 | `tainted`                           | Run no more isolated attempts in this process     |
+|                 | `tainted, reason`                   | Run no more isolated attempts in this process     |
 """
 
 import json

@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from .._app import App
 from .._endpoints import Settings
+from .._log import logger
 from . import channel, fork_parent, guard, incidents, loading, logs, offloading
 from .executor import Executor
 from .process_executor import ProcessExecutor
@@ -91,8 +92,6 @@ def _serve(
         executor.prepare()
         loading.reject_green_threads(config)
         description = {**loading.describe(app, config), "settings": tuple(settings)}
-    # `dictConfig` disables existing loggers by default.
-    logs.log.disabled = False
     incidents.report(config["incidents"])
     executor.sender.send("ready", description)
     executor.serve()
@@ -129,8 +128,7 @@ def _load(config: dict[str, Any]) -> tuple[App, Settings]:
 
 def _configure_logging(config: dict[str, Any]) -> None:
     """Logs to standard error, unless the application has configured logging."""
-    logs.log.disabled = False
-    logs.log.setLevel(config["log_level"])
+    logger().setLevel(config["log_level"])
     if not config["django"]:
         logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
     elif not logs.log.hasHandlers():

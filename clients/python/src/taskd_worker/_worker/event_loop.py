@@ -8,9 +8,9 @@ from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from .logs import log
-from .offloading import Work, owner
+from .._log import logger
 from .origin import is_application
+from .work import Work, owner
 
 _OFFLOAD_THREADS_MIN = 32
 
@@ -26,7 +26,7 @@ def run(loop: asyncio.AbstractEventLoop) -> None:
     try:
         loop.run_forever()
     except (SystemExit, KeyboardInterrupt):
-        log.exception("ignored an attempt to exit from a background task or callback")
+        logger().exception("ignored an attempt to exit from a background task or callback")
 
 
 def leftover(work: Work, earlier: Collection[asyncio.Task[Any]]) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import os
 import resource
 import socket
@@ -20,13 +21,15 @@ from .. import _execution
 from .._app import App
 from .._context import Context
 from .._execution import End
-from . import capture, channel, event_loop, offloading, scopes
+from .._log import logger
+from . import capture, channel, event_loop, scopes
 from .channel import Key, Message
-from .logs import log
-from .offloading import Hold, Work
+from .work import Hold, Work, owner
 
-# The time for which an attempt waits for plain threads after its handler has returned.
-_THREAD_SECONDS_MAX = 30.0
+# Work that runs for this long after its handler has returned may be a permanent service.
+_LONG_WAIT_SECONDS = 30.0
+
+_HINT = "start permanent background work in @app.on_startup"
 
 _POLL_SECONDS_MIN = 0.001
 POLL_SECONDS_MAX = 0.05
@@ -62,15 +65,11 @@ class Executor(ABC):
             try:
                 self._call_hook(hook)
             except BaseException:  # noqa: BLE001 - the other hooks must still run
-                log.exception("a shutdown hook failed")
+                logger().exception("a shutdown hook failed")
 
     @abstractmethod
     def _await(self, awaitable: Awaitable[object]) -> None:
         """Waits on the main thread until the event loop has completed `awaitable`."""
-
-    @abstractmethod
-    def _on_leftover(self, description: str) -> Message:
-        """Returns the message that protects later attempts from code that is still running."""
 
     def _call_hook(self, hook: Callable[[], object]) -> None:
         if inspect.isawaitable(result := hook()):
@@ -88,11 +87,11 @@ class Executor(ABC):
         return work
 
     def _run(self, work: Work) -> End:
-        offloading.owner.set(work)
+        owner.set(work)
         return _execution.run(self._app, work.context)
 
     async def _arun(self, work: Work) -> End:
-        offloading.owner.set(work)
+        owner.set(work)
         earlier = asyncio.all_tasks() if self._concurrency == 1 else None
         end = await _execution.arun(self._app, work.context)
         if earlier and event_loop.leftover(work, earlier):
@@ -116,17 +115,23 @@ class Executor(ABC):
         work.has_returned = True
         return work.hold() >= Hold.LIMITED
 
-    def _wait_for_threads(self, work: Work, end: End, sleep: Callable[[float], object]) -> None:
-        """Waits for offloaded work. After a request to stop, the supervisor's kill also ends this wait."""
+    def _wait_for_threads(
+        self, work: Work, end: End, sleep: Callable[[float], object], lasting: Hold
+    ) -> None:
+        """Waits for offloaded work, but only for a limited time if its hold is weaker than `lasting`.
+
+        After a timeout or another request to stop, the supervisor's kill also ends this wait.
+        """
         is_complete = end["outcome"] == "succeeded" and work.hold() < Hold.ALWAYS
         self._send("returned", work.key, (channel.encode_end(end), is_complete))
-        deadline, pause, needed = time.monotonic() + _THREAD_SECONDS_MAX, _POLL_SECONDS_MIN, Hold.LIMITED
+        deadline, pause, needed = time.monotonic() + _LONG_WAIT_SECONDS, _POLL_SECONDS_MIN, Hold.LIMITED
         while (hold := work.hold()) >= needed:
-            if needed is Hold.LIMITED and time.monotonic() >= deadline:
-                needed = Hold.ALWAYS
-                action = "is still waiting for a job" if hold is needed else "no longer waits for a thread"
-                hint = "start permanent background work in @app.on_startup"
-                log.warning("%s %s.%d %s that it started: %s", work.context.kind, *work.key, action, hint)
+            if time.monotonic() >= deadline:
+                deadline, needed = math.inf, lasting
+                action = "is still waiting" if hold >= needed else "no longer waits"
+                logger().warning(
+                    "%s %s.%d %s for another thread: %s", work.context.kind, *work.key, action, _HINT
+                )
             sleep(pause)
             pause = min(2 * pause, POLL_SECONDS_MAX)
 
@@ -139,7 +144,7 @@ class Executor(ABC):
             if thread := work.remaining_thread():
                 self._leftover = f"the thread {thread.name!r}"
             if self._leftover:
-                messages.append(self._on_leftover(f"{work.context.kind} left {self._leftover} running"))
+                messages.append(("tainted", f"{work.context.kind} left {self._leftover} running: {_HINT}"))
         if self._memory_max and (used := _resident_bytes()) > self._memory_max:
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
         return [*messages, ("end", work.key, channel.encode_end(end))]

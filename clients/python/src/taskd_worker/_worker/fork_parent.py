@@ -10,10 +10,10 @@ import sys
 from contextlib import suppress
 from typing import NamedTuple
 
+from .._log import logger
 from . import channel, guard
 from .channel import Incident
 from .fork_safety import Inheritance
-from .logs import log
 
 # The channel, the guard's pipe and the pipe for `faulthandler`.
 _DESCRIPTORS_PER_PROCESS = 3
@@ -81,7 +81,7 @@ def _fork() -> int | None:
     try:
         return guard.fork()
     except OSError as error:
-        log.error("cannot fork a handler process: %s", error)
+        logger().error("cannot fork a handler process: %s", error)
         return None
 
 

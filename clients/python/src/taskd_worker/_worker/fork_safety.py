@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
+from .._log import logger
 from . import incidents
-from .logs import log
 
 _HINT = "create it in @app.on_startup"
 
@@ -38,11 +38,13 @@ class Inheritance:
         self._queue_handlers = _instances("logging.handlers", "QueueHandler")
         gc.collect()
         for peer in _connections():
-            log.warning("task processes share a connection to %s that was opened on import: %s", peer, _HINT)
+            logger().warning(
+                "task processes share a connection to %s that was opened on import: %s", peer, _HINT
+            )
         restored = {threading.main_thread(), *(listener._thread for listener in self._listeners)}
         for thread in set(threading.enumerate()).difference(restored, *(e._threads for e in self._executors)):
             if not thread.name.lower().startswith(_RESTARTED_THREADS):
-                log.warning(
+                logger().warning(
                     "task processes lack the thread %r that was started on import: %s", thread.name, _HINT
                 )
         # A collection writes to every object that it visits, which would copy the shared pages.
@@ -85,7 +87,7 @@ def _close_connections() -> None:
             try:
                 close(instance)
             except Exception as error:  # noqa: BLE001 - the connection may never be used again
-                log.warning("cannot close a connection of %s before forking: %s", module, error)
+                logger().warning("cannot close a connection of %s before forking: %s", module, error)
 
 
 def _close_django(connection: Any) -> None:

@@ -7,7 +7,6 @@ observing their jobs, so this module wraps the few functions through which all o
 
 from __future__ import annotations
 
-import enum
 import functools
 import itertools
 import queue
@@ -16,12 +15,11 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import ContextVar
 from types import FrameType
 from typing import Any
 
-from .._context import Context
 from .origin import is_application
+from .work import Hold, Work, current, owner, thread_owners
 
 # The threads that these packages start run no code of an attempt, apart from jobs that are tracked here.
 _SERVICES = frozenset(
@@ -32,20 +30,7 @@ _SERVICES = frozenset(
 # These modules wrap `Thread.start`, so their caller is the one that starts the thread.
 _WRAPPERS = ("sentry_sdk.integrations.threading", "opentelemetry.instrumentation.threading")
 
-# Finished jobs are purged when this many have accumulated.
-_PURGE_JOBS_MIN = 64
-
-
-class Hold(enum.IntEnum):
-    """The condition under which unfinished work delays the end of its attempt."""
-
-    NEVER = 0
-    IF_STOPPED = 1
-    """Probably a service that never finishes, such as a daemon thread."""
-    LIMITED = 2
-    """Probably work, but it could also be such a service."""
-    ALWAYS = 3
-    """A job in an executor."""
+_QUEUE_GET = queue.Queue.get.__code__
 
 
 class _Inherited(int):
@@ -55,55 +40,13 @@ class _Inherited(int):
 INHERITED_DAEMON: Any = _Inherited(1)
 
 
-class Work:
-    """An attempt in a handler process, with its unfinished jobs and threads."""
-
-    def __init__(self, context: Context) -> None:
-        self.context = context
-        self.key = (context.id, context.attempt)
-        self.has_threads = self.has_returned = self.has_ended = False
-        self._probes: dict[Callable[[], object], Hold] = {}
-        self._purge_at = _PURGE_JOBS_MIN
-
-    def add(self, is_running: Callable[[], object], hold: Hold) -> None:
-        self._probes[is_running] = hold
-        if len(self._probes) >= self._purge_at:
-            self.hold()
-            self._purge_at = max(2 * len(self._probes), _PURGE_JOBS_MIN)
-
-    def hold(self) -> Hold:
-        """Returns the strongest hold of the unfinished work."""
-        if not self._probes:
-            return Hold.NEVER
-        for is_running in self._probes.copy():
-            if not is_running():
-                self._probes.pop(is_running, None)
-        return max(self._probes.copy().values(), default=Hold.NEVER)
-
-    def remaining_thread(self) -> threading.Thread | None:
-        """Returns a running thread that application code has started for this attempt."""
-        if not self.has_threads:
-            return None
-        return next((thread for thread in threading.enumerate() if _owners.get(thread) is self), None)
-
-
-owner: ContextVar[Work | None] = ContextVar("taskd_worker.work", default=None)
-
-# A new thread does not inherit context variables.
-_owners: weakref.WeakKeyDictionary[threading.Thread, Work] = weakref.WeakKeyDictionary()
-
-
-def current() -> Work | None:
-    """Returns the running attempt on whose behalf the caller runs."""
-    work = owner.get() or _owners.get(threading.current_thread())
-    return None if work is None or work.has_ended else work
-
-
 def install() -> None:
     """Starts tracking. This must precede the import of the application, which may create executors."""
     wrap(threading.Thread, "start", _start_thread)
     wrap(ThreadPoolExecutor, "submit", _submit)
     wrap(Future, "__init__", _create_future)
+    wrap(queue.Queue, "get", _get)
+    wrap(queue.Queue, "put", _put)
 
 
 def wrap(target: object, name: str, wrapper: Callable[..., Any]) -> None:
@@ -127,9 +70,10 @@ def _start_thread(start: Callable[..., None], thread: threading.Thread) -> None:
     elif module.startswith("anyio.") and isinstance(jobs := getattr(thread, "queue", None), queue.Queue):
         _track_anyio(thread, jobs)
     work = None if module.partition(".")[0] in _SERVICES else current()
-    is_own = work is not None and is_application(caller.f_globals)
-    if work and is_own:
-        _owners[thread], work.has_threads = work, True
+    if is_own := is_application(caller.f_globals):
+        thread_owners[thread] = work
+        if work:
+            work.has_threads = True
     start(thread)
     if work:
         work.add(thread.is_alive, Hold.IF_STOPPED)
@@ -137,11 +81,33 @@ def _start_thread(start: Callable[..., None], thread: threading.Thread) -> None:
             work.add(lambda: thread.is_alive() and not (work.has_returned and _is_idle(thread)), Hold.LIMITED)
 
 
+class _Consumers(set[threading.Thread]):
+    """The application's threads that read from a queue. They may form an executor without futures."""
+
+    def are_busy(self) -> bool:
+        return any(thread.is_alive() and not _is_idle(thread) for thread in self.copy())
+
+
+def _get(get: Callable[..., Any], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> Any:
+    if (thread := threading.current_thread()) in thread_owners:
+        consumers = vars(jobs).setdefault("_taskd_consumers", _Consumers())
+        if thread not in consumers:
+            consumers.difference_update([other for other in consumers.copy() if not other.is_alive()])
+            consumers.add(thread)
+    return get(jobs, *args, **kwargs)
+
+
+def _put(put: Callable[..., None], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> None:
+    put(jobs, *args, **kwargs)
+    if (consumers := getattr(jobs, "_taskd_consumers", None)) and (work := current()):
+        work.add(consumers.are_busy, Hold.IF_STOPPED)
+
+
 def _is_idle(thread: threading.Thread) -> bool:
     """Returns true if the thread is waiting for an empty queue, as a consumer does between jobs."""
     frame: FrameType | None = sys._current_frames().get(thread.ident or 0)
     caller = frame.f_back if frame and frame.f_code is threading.Condition.wait.__code__ else None
-    return bool(caller and caller.f_code is queue.Queue.get.__code__ and caller.f_locals["self"].empty())
+    return bool(caller and caller.f_code is _QUEUE_GET and caller.f_locals["self"].empty())
 
 
 def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -149,7 +115,7 @@ def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *arg
     # An `InterpreterPoolExecutor` pickles its function.
     if work and type(executor).__module__ != "concurrent.futures.interpreter":
         function = functools.partial(_run_for, work, function)
-    # The executor's future and threads must not be attributed to the attempt as well.
+    # The executor's threads must not inherit the attempt, as they can since Python 3.14.
     future = _run_for(None, submit, executor, function, *args, **kwargs)
     if work:
         work.add(_while(future, _is_pending), Hold.ALWAYS)
@@ -168,9 +134,8 @@ def _create_future(create: Callable[..., None], future: Future[Any]) -> None:
     """Covers all other executors that return futures. A future can also represent an endless stream."""
     create(future)
     if work := current():
-        work.add(_while(future, _is_pending), Hold.IF_STOPPED)
-        if sys._getframe(2).f_code.co_name == "submit":
-            work.add(_while(future, _is_pending), Hold.ALWAYS)
+        is_job = sys._getframe(2).f_code.co_name == "submit"
+        work.add(_while(future, _is_pending), Hold.ALWAYS if is_job else Hold.IF_STOPPED)
 
 
 def _is_pending(future: Future[Any]) -> bool:

@@ -237,8 +237,10 @@ class Pool:
                 if not process.retired:
                     log.info("replacing handler process %d because %s", process.pid, reason)
                     self.retire(process)
-            case ("tainted",):
+            case ("tainted", reason):
                 process.tainted = True
+                if self.forks:
+                    log.warning("replacing handler process %d because %s", process.pid, reason)
             case ("error", text):
                 process.error = text
                 if process.role is Role.EXTRA and not self.lacks_extras:

@@ -24,10 +24,9 @@ from .._app import App
 from .._errors import Interrupted
 from .._execution import End
 from . import channel, event_loop
-from .channel import Message
 from .executor import Executor, format_stack
-from .offloading import Work
 from .scopes import Variables
+from .work import Hold, Work
 
 
 class ProcessExecutor(Executor):
@@ -58,14 +57,11 @@ class ProcessExecutor(Executor):
                 # An alarm that the handler has not cancelled would hit the next task.
                 signal.alarm(0)
                 if self._on_return(work):
-                    self._wait_for_threads(work, end, self._sleep)
+                    self._wait_for_threads(work, end, self._sleep, Hold.LIMITED)
                 self.sender.post(self._end(work, end))
 
     def _await(self, awaitable: Awaitable[object]) -> None:
         self._event_loop().run_until_complete(awaitable)
-
-    def _on_leftover(self, description: str) -> Message:
-        return "retire", f"{description}; start permanent background work in @app.on_startup"
 
     def _receive(self, flags: int = 0) -> bool:
         try:

@@ -16,12 +16,13 @@ from typing import Any
 from .. import _execution
 from .._app import App
 from .._execution import End
+from .._log import logger
 from . import channel, event_loop, incidents, subprocesses
-from .channel import Key, Message
+from .channel import Key
 from .executor import POLL_SECONDS_MAX, Executor, format_stack
-from .logs import log
-from .offloading import INHERITED_DAEMON, Work
+from .offloading import INHERITED_DAEMON
 from .scopes import Variables
+from .work import Hold, Work
 from .work_queue import WorkQueue
 
 Ended = tuple[Work, End]
@@ -57,9 +58,6 @@ class ThreadExecutor(Executor):
 
     def _await(self, awaitable: Awaitable[object]) -> None:
         asyncio.run_coroutine_threadsafe(asyncio.wait_for(awaitable, None), self._event_loop()).result()
-
-    def _on_leftover(self, description: str) -> Message:
-        return ("tainted",)
 
     def _start(self, starts: Iterable[dict[str, Any]]) -> None:
         blocking, asynchronous = [], []
@@ -98,7 +96,8 @@ class ThreadExecutor(Executor):
         self.sender.post(messages)
 
     def _finish_later(self, work: Work, end: End) -> None:
-        self._wait_for_threads(work, end, time.sleep)
+        # Applications written for 0.3 can start a permanent thread in a handler.
+        self._wait_for_threads(work, end, time.sleep, Hold.ALWAYS)
         # A stopped attempt also waits for daemon threads, and for any subprocess that it may have started.
         # The supervisor kills the process group after the grace period, which ends this wait.
         while work.context.cancelled and (
@@ -164,7 +163,7 @@ def _start_thread(target: Callable[[], None]) -> None:
         try:
             function()
         except BaseException:  # noqa: BLE001 - the process exits
-            log.exception("a thread that runs handlers has failed")
+            logger().exception("a thread that runs handlers has failed")
             os._exit(1)
 
     thread = threading.Thread(
