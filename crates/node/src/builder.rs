@@ -250,12 +250,17 @@ impl Builder {
         let tunnel = tunnel::open(&config, encryption.tls()).await;
         let tunnel = tunnel.map_err(|problem| StartError::Config(vec![problem]))?;
         let incarnation = Incarnation::from_u128(rand::rng().random());
-        let owner = Owner {
+        let daemon = promises::Owner {
             node: config.node.id.clone(),
             address: config.node.address(),
-            incarnation,
-            directory: data_dir.path().to_owned(),
+            lock: data_dir.lock_id(),
+            machine: crate::hardware::identifiers(&config.node.address()),
+            has_keeper: config.coordination.embedded,
         };
+        let owner = Owner { daemon, incarnation, directory: data_dir.path().to_owned() };
+        owner
+            .detach_from_original(data_dir.path())
+            .map_err(|source| StartError::System { action: "claim the data directory", source })?;
         if let Err(error) = owner.write(data_dir.path()) {
             tracing::warn!(%error, "cannot record this node as the owner of its data directory; a node \
                  started from a copy of the directory will not be detected");
@@ -283,6 +288,7 @@ impl Builder {
             tunnel,
             config,
             incarnation,
+            owner: owner.daemon,
             auth,
             protection,
             data_dir,

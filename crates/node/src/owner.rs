@@ -2,7 +2,8 @@
 //! ends or deletes anything.
 //!
 //! A node ends the commands that an earlier daemon left in its directory, and removes that daemon's ZooKeeper nodes. In a
-//! copy of a running node's directory, all of them still belong to the original.
+//! copy of a running node's directory, all of them still belong to the original. A node that cannot rule out such an
+//! original leaves them to the fence and to the session timeout.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -12,8 +13,9 @@ use std::time::Duration;
 
 use atomic_file::AtomicFile;
 use nix::fcntl::{Flock, FlockArg};
+use promises::Succession;
+use proto::Incarnation;
 use proto::api::Via;
-use proto::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use client::net::{Identity, SharedNetwork, connect_api};
@@ -27,8 +29,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// Record of the node that last used a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
+    #[serde(flatten)]
+    pub(crate) daemon: promises::Owner,
     pub(crate) incarnation: Incarnation,
     /// Path of the data directory when this record was written. A copied directory still names the original's.
     pub(crate) directory: PathBuf,
@@ -39,11 +41,11 @@ pub(crate) struct Owner {
 #[error(
     "{} is a copy of the data directory of a running node ({} at {}, using {}). Start with an empty \
      --data-dir and a unique --node-id, or stop that node first to replace it",
-    copy.display(), owner.node, owner.address, owner.directory.display()
+    copy.display(), owner.daemon.node, owner.daemon.address, owner.directory.display()
 )]
 pub(crate) struct Copied {
     copy: PathBuf,
-    owner: Owner,
+    owner: Box<Owner>,
 }
 
 impl Owner {
@@ -55,7 +57,17 @@ impl Owner {
     pub(crate) async fn check(path: &Path, network: &SharedNetwork) -> Result<(), Copied> {
         let Some(owner) = read(path) else { return Ok(()) };
         let lives = is_locked_elsewhere(path, &owner.directory) || owner.answers(network).await;
-        if lives { Err(Copied { copy: path.to_owned(), owner }) } else { Ok(()) }
+        if lives { Err(Copied { copy: path.to_owned(), owner: Box::new(owner) }) } else { Ok(()) }
+    }
+
+    /// Removes the records of the previous owner's attempts and sessions, if that owner may be running on another machine. Must
+    /// precede [`write`](Self::write), so that it is repeated after a crash.
+    pub(crate) fn detach_from_original(&self, path: &Path) -> io::Result<()> {
+        if read(path).is_some_and(|previous| self.daemon.succession(&previous.daemon) == Succession::Copied) {
+            runner::disown_attempts(path)?;
+            quorum::disown_memberships(&quorum::FileIdentity::new(path.join("identity.json")))?;
+        }
+        Ok(())
     }
 
     /// Writes the record into the directory at `path`, atomically.
@@ -68,7 +80,8 @@ impl Owner {
     async fn answers(&self, network: &SharedNetwork) -> bool {
         let ask = async {
             let identity = Identity::client();
-            let connection = connect_api(network, &self.address, &identity, ANSWERS_WITHIN).await.ok()?;
+            let connection =
+                connect_api(network, &self.daemon.address, &identity, ANSWERS_WITHIN).await.ok()?;
             let context = tarpc::context::current();
             tokio::select! {
                 answer = connection.client.incarnation(context, Via::Client) => answer.ok()?.ok(),
@@ -117,8 +130,7 @@ mod tests {
     fn the_record_is_read_as_it_was_written_and_half_of_one_is_none() {
         let dir = tempfile::tempdir().unwrap();
         let owner = Owner {
-            node: "n1".parse().unwrap(),
-            address: "127.0.0.1:1".to_owned(),
+            daemon: serde_json::from_str(r#"{"node": "n1", "address": "127.0.0.1:1"}"#).unwrap(),
             incarnation: Incarnation::from_u128(7),
             directory: dir.path().to_owned(),
         };

@@ -56,6 +56,7 @@ pub(crate) struct Resources {
     pub(crate) tunnel: Option<Tunnel>,
     pub(crate) config: Config,
     pub(crate) incarnation: Incarnation,
+    pub(crate) owner: promises::Owner,
     /// Scheme and credentials for ZooKeeper.
     pub(crate) auth: Option<(String, Vec<u8>)>,
     /// Shared by all sessions of this node.

@@ -18,6 +18,7 @@ pub struct Owner {
     #[serde(default)]
     pub machine: BTreeSet<String>,
     /// True if the directory also contains the coordination service, and thus the roster.
+    #[serde(default)]
     pub has_keeper: bool,
 }
 

@@ -73,6 +73,16 @@ pub trait IdentityStore: Debug + Send + Sync {
     fn store(&self, identity: &Identity) -> io::Result<()>;
 }
 
+/// Removes the memberships from a copied identity, so that the node does not delete the znodes of its original.
+///
+/// # Errors
+///
+/// Fails if the identity cannot be read or written.
+pub fn disown_memberships(store: &impl IdentityStore) -> io::Result<()> {
+    let none = MembershipId { session: SessionId(0), member_uuid: MemberUuid(0) };
+    store.load()?.map_or(Ok(()), |copied| store.store(&Identity::beginning(copied.cluster, none, Vec::new())))
+}
+
 /// Stores the identity in a JSON file, which it replaces atomically.
 #[derive(Clone, Debug)]
 pub struct FileIdentity(PathBuf);

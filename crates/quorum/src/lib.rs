@@ -58,7 +58,7 @@ mod exclusion;
 pub use exclusion::{Exclusion, Exclusions, TlsState, TlsStep};
 
 mod identity;
-pub use identity::{FileIdentity, Identity, IdentityStore, MembershipId};
+pub use identity::{FileIdentity, Identity, IdentityStore, MembershipId, disown_memberships};
 
 mod record;
 pub use record::{ClusterRecord, FEATURE_LEVEL, FORMAT};

@@ -1,7 +1,12 @@
 //! The record of the daemons that have used the runner's directory.
 
+use std::io;
+use std::path::Path;
+
 use proto::Incarnation;
 use serde::{Deserialize, Serialize};
+
+use crate::store::{self, OpenError, Store};
 
 /// Upper bound on the incarnations that are remembered, because each heartbeat tells the leader which of them have ended.
 const HISTORY_MAX: usize = 64;
@@ -51,6 +56,28 @@ impl Incarnations {
     pub(crate) fn end_predecessors(&mut self) {
         self.ended = self.history.iter().rev().skip(1).rev().copied().collect();
     }
+}
+
+/// Removes the unfinished attempts and their incarnations from a data directory that may be a copy, so that the next runner does not
+/// report them as terminated. Finished attempts retain their outcomes and output. Blocking.
+///
+/// # Errors
+/// The runner's directory is in use, or cannot be read or written.
+pub fn disown_attempts(data_dir: &Path) -> io::Result<()> {
+    let store = Store::open(data_dir).map_err(|error| match error {
+        OpenError::InUse => io::ErrorKind::ResourceBusy.into(),
+        OpenError::Io(error) => error,
+    })?;
+    for attempt in store.list()? {
+        if !store::is_intact(store.root(), attempt) || store.outcome(attempt)?.is_none() {
+            store.forget(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
+        }
+    }
+    let Some(copied) = store::read_whole::<Incarnations>(&store.incarnations())? else { return Ok(()) };
+    store::write_durably(
+        &store.incarnations(),
+        &Incarnations { history: Vec::new(), ended: Vec::new(), ..copied },
+    )
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ mod users;
 
 pub use error::BootFailure;
 pub use handle::{Handle, OutputCalls, Status};
+pub use incarnations::disown_attempts;
 pub use ledger::Retention;
 pub use link::{LeaderLink, LinkError};
 pub use metrics::Metrics;

@@ -70,13 +70,7 @@ impl Resources {
     ) -> failsafe::Options {
         failsafe::Options {
             settings: promising::settings(&self.config, self.incarnation),
-            owner: promises::Owner {
-                node: self.config.node.id.clone(),
-                address: self.config.node.address(),
-                lock: self.data_dir.lock_id(),
-                machine: crate::hardware::identifiers(&self.config.node.address()),
-                has_keeper: self.config.coordination.embedded,
-            },
+            owner: self.owner.clone(),
             is_enabled: self.config.coordination.failsafe,
             data_dir: self.data_dir.path().to_owned(),
             identity,

@@ -61,7 +61,7 @@ pub(crate) async fn summary_with(cluster: &Cluster, text: &str) -> String {
 
 /// A task that appends a line to a file ten times per second, until it is told to finish.
 pub(crate) struct Ticker {
-    id: String,
+    pub(crate) id: String,
     ticks: PathBuf,
 }
 

@@ -98,17 +98,33 @@ async fn a_clone_with_the_same_name_and_address_waits_for_a_release_unlike_a_reb
         "--config",
         &config,
     ]);
-    for (boot, mac, is_clone) in [(1, "0a:01", false), (2, "0a:01", false), (3, "0a:02", true)] {
-        fs::write(machine.join("boot"), format!("00000000-0000-0000-0000-00000000000{boot}")).unwrap();
+    let boot = |node: &mut Node, number: u8, mac: &str| {
+        fs::write(machine.join("boot"), format!("00000000-0000-0000-0000-00000000000{number}")).unwrap();
         fs::write(machine.join("net/eth0/address"), mac).unwrap();
-        cluster.nodes[0].spawn();
-        if is_clone {
-            reports(&cluster, json!({ "pending": ["n1"], "awaited": ["n1"] })).await;
-            follow_status(&cluster.nodes[0], "taskd node release n1").await;
-        }
-        ready(&cluster, &["n1"]).await;
-        cluster.nodes[0].kill();
-    }
+        node.spawn();
+    };
+    boot(node, 1, "0a:01");
+    ready(&cluster, &["n1"]).await;
+    cluster.nodes[0].kill();
+    boot(&mut cluster.nodes[0], 2, "0a:01");
+    ready(&cluster, &["n1"]).await;
+    let task = Ticker::start(&cluster, "n1").await;
+    let removals = |node: &Node| node.log().matches("removed a stale znode").count();
+    let before = removals(&cluster.nodes[0]);
+    cluster.nodes[0].kill();
+
+    boot(&mut cluster.nodes[0], 3, "0a:02");
+    reports(&cluster, json!({ "pending": ["n1"], "awaited": ["n1"] })).await;
+    tokio::time::sleep(PAST_THE_FENCE).await;
+    let attempts = async || {
+        let shown = cluster.cli(&["task", "show", &task.id, "-o", "json"]).await.stdout;
+        serde_json::from_str::<Value>(&shown).unwrap()["attempts"].take()
+    };
+    assert_eq!(attempts().await[0]["end"], Value::Null, "the original may still run the attempt");
+    assert!(removals(&cluster.nodes[0]) <= before, "the original may still use its session");
+    follow_status(&cluster.nodes[0], "taskd node release n1").await;
+    ready(&cluster, &["n1"]).await;
+    until("the task runs again", SOON, async || attempts().await.get(1).map(drop)).await;
 }
 
 #[tokio::test]
