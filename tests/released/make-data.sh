@@ -85,5 +85,5 @@ xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
 cp docs/openapi.json "$folder/openapi.json"
-(cd clients/typescript && npm ci --silent && npx tsc)
+(cd clients/typescript && npm ci --silent && npm run --silent prepack)
 tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json

@@ -97,7 +97,9 @@ impl Timeline {
         let waits_for_nothing = rules.start_at_ms.is_none()
             && rules.delay_ms.or(rules.jitter_ms).is_none()
             && rules.after.is_empty();
-        if waits_for_nothing && task.state != TaskState::Scheduled && task.state != TaskState::Blocked {
+        let is_deferred =
+            matches!(task.state, TaskState::Scheduled | TaskState::Blocked) && task.attempt_count == 0;
+        if waits_for_nothing && !is_deferred {
             add((task.submitted_ms, 1), event(task.submitted_ms, What::Queued));
         }
         // Number of attempts that had ended, or been assigned, by then.

@@ -131,7 +131,10 @@ impl Core {
         match next {
             Next::Final(_) => {}
             Next::Queue => self.enqueue(now, attempt.task),
-            Next::Pause(ms) => self.delay_start(attempt.task, now, Duration::from_millis(ms)),
+            Next::Pause(ms) => {
+                self.delay_start(attempt.task, now, Duration::from_millis(ms));
+                self.set_queue_deadline(now, attempt.task);
+            }
         }
     }
 

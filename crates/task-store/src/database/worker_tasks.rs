@@ -105,6 +105,15 @@ impl Database {
         self.worker_tasks.consumer(id).is_some()
     }
 
+    /// Returns the unfinished worker tasks that will receive this task's result.
+    pub fn consumers(&self, id: TaskId) -> impl Iterator<Item = &Task> {
+        let all = self
+            .worker_tasks
+            .consumers
+            .range((id, TaskId::from_u128(0))..=(id, TaskId::from_u128(u128::MAX)));
+        all.filter_map(|(_, consumer)| self.get(*consumer))
+    }
+
     /// Returns the tasks whose results a task receives: its dependencies in order, with each join replaced by the join's
     /// dependencies. `None` if there are more than [`INPUTS_MAX`].
     pub fn inputs(&self, task: &Task) -> Option<Vec<TaskId>> {

@@ -180,10 +180,10 @@ impl Core {
         (is_due && self.schedules.trouble.contains_key(&schedule.key())).then_some((StallCause::NoTask, None))
     }
 
-    /// Returns true if a run is due and has no attempt.
+    /// Returns true if a run is due and has no attempt. That includes a run that workers have declined.
     fn is_waiting(&self, run: &Task) -> bool {
         matches!(run.state, TaskState::Queued | TaskState::Retrying | TaskState::Blocked)
-            && self.waiting.delayed_until(run.id()).is_none()
+            && (run.state == TaskState::Queued || self.waiting.delayed_until(run.id()).is_none())
     }
 
     /// Returns waiting runs of a schedule: those among its oldest unfinished runs in their order, then the newest run.

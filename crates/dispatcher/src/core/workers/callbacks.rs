@@ -5,21 +5,25 @@
 
 use proto::TaskId;
 use proto::placing::Placing;
-use proto::task::{Condition, Dependency, Rules};
+use proto::task::{Condition, Dependency, Rules, TaskState};
 use task_store::Task;
 
 use crate::core::Core;
 use crate::effect::Now;
 
 impl Core {
-    /// Creates the callback of a failed task, unless it has none or an earlier leader has created it.
+    /// Creates the callback of a failed task, unless an earlier leader has created it, or that of an earlier failure still waits.
     ///
     /// The callback takes the place of an accepted task, so it is exempt from admission. Backpressure bounds its space.
     pub(in crate::core) fn create_callback(&mut self, now: Now, failed: TaskId) {
         let Some(task) = self.db.get(failed) else { return };
         let Some(kind) = task.spec.rules().on_failure_kind.as_deref() else { return };
         let id = task.callback_id();
-        if self.db.state_of(id).is_some() {
+        let waits = |it: &Task| {
+            !matches!(it.state, TaskState::Running | TaskState::Cancelling)
+                && self.failed_task_of(it).is_some()
+        };
+        if self.db.state_of(id).is_some() || self.db.consumers(failed).any(waits) {
             return;
         }
         let mut spec = self.follow_up_spec(kind, Vec::new());
@@ -44,6 +48,8 @@ impl Core {
         self.db.get(failed).filter(|failed| {
             failed.spec.rules().on_failure_kind.as_deref() == Some(&task.spec.kind)
                 && failed.spec.owner == task.spec.owner
+                && task.spec.payload.is_empty()
+                && task.body.is_none()
         })
     }
 }

@@ -69,10 +69,10 @@ impl Core {
                 None => Some(None),
             },
             WorkerOutcome::Failed if end.snoozed => None,
-            WorkerOutcome::Failed | WorkerOutcome::TimedOut | WorkerOutcome::NoProgress => {
-                Some(self.stored_error(task, &mut end))
-            }
-            WorkerOutcome::Lost if end.log.is_some() => Some(self.stored_error(task, &mut end)),
+            WorkerOutcome::Failed
+            | WorkerOutcome::TimedOut
+            | WorkerOutcome::NoProgress
+            | WorkerOutcome::Lost => Some(self.stored_error(task, &mut end)),
             _ => None,
         };
         if let Some(returned) = returned {

@@ -59,8 +59,11 @@ impl Core {
 
     /// Returns the distinct problems that the connected workers report.
     pub(in crate::core) fn worker_problems(&self) -> Vec<Finding> {
-        let connected = self.sessions.iter().filter(|(_, worker)| !worker.is_leaving);
-        let all = connected.flat_map(|(name, worker)| worker.problems.iter().map(move |text| (name, text)));
+        // Workers take turns, so that one application cannot hide the problems of another.
+        let all = (0..PROBLEMS_MAX).flat_map(|index| {
+            let connected = self.sessions.iter().filter(|(_, worker)| !worker.is_leaving);
+            connected.filter_map(move |(name, worker)| Some((name, worker.problems.get(index)?)))
+        });
         let (mut seen, hint) = (BTreeSet::new(), "correct the application, and restart its workers");
         all.filter(|(_, text)| seen.insert(*text))
             .take(PROBLEMS_MAX)

@@ -96,6 +96,30 @@ fn a_successful_manual_retry_cancels_a_callback_that_waits_for_its_own_retry() {
 }
 
 #[test]
+fn a_waiting_callback_also_serves_the_next_failure_and_other_dependents_keep_their_payloads() {
+    let (mut leader, mut worker, mut cleaner) = site();
+    let id = leader.submit(with_callback());
+    let mut dependent = TaskSpec { kind: CALLBACK.to_owned(), ..task(&[id]) };
+    dependent.rules.as_mut().unwrap().after[0].on = proto::task::Condition::Failure;
+    leader.submit(dependent);
+    for is_retry in [false, true] {
+        if is_retry {
+            leader.core.retry(leader.now(), &id.to_string()).unwrap();
+        }
+        let attempt = leader.starts(&mut worker)[0];
+        worker.end(attempt, WorkerOutcome::Failed);
+        leader.sync(&mut worker);
+        create_callbacks(&mut leader);
+    }
+    assert_eq!(
+        Vec::from_iter(
+            leader.sync(&mut cleaner).starts.into_iter().map(|it| it.payload).filter(|it| it != "{}")
+        ),
+        ["[7]"]
+    );
+}
+
+#[test]
 fn in_a_full_log_tasks_wait_for_the_callbacks_of_earlier_failures() {
     const TASKS: usize = 100;
     let (mut leader, mut worker, mut cleaner) = site();

@@ -69,6 +69,18 @@ fn a_declined_task_waits_and_finds_the_one_worker_that_can_run_it() {
 }
 
 #[test]
+fn the_queue_timeout_continues_while_a_declined_task_waits() {
+    let (mut leader, mut worker, mut spec) = (Leader::new(), Worker::new("w", 1), task(&[]));
+    spec.rules.as_mut().unwrap().queue_timeout_ms = Some(3_000);
+    let id = leader.submit(spec);
+    let attempt = leader.starts(&mut worker)[0];
+    worker.end(attempt, WorkerOutcome::Declined).retry_after_ms = Some(60_000);
+    leader.sync(&mut worker);
+    leader.pass(3_000);
+    assert_eq!(leader.state(id), TaskState::TimedOut);
+}
+
+#[test]
 fn log_records_are_bounded_and_dropped_before_tracebacks() {
     for outcome in [WorkerOutcome::Failed, WorkerOutcome::TimedOut, WorkerOutcome::Lost] {
         for (used_percent, is_stored) in [(40, true), (60, false)] {
