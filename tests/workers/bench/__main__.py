@@ -1,15 +1,19 @@
-"""Compares taskd with Celery, Dramatiq and taskiq, with fsync, stored results and two worker processes."""
+"""Compares taskd with Celery, Dramatiq and taskiq, with fsync and stored results."""
 
 import argparse
+import compileall
 import contextlib
 import importlib.metadata
 import json
 import math
 import os
 import platform
+import select
 import signal
 import sys
+import sysconfig
 import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from harness.cluster import single_node
@@ -17,7 +21,12 @@ from harness.processes import ROOT, Process, find_program, free_port, is_listeni
 from harness.sdks import CLIENTS
 
 from . import report
-from .setups import SYSTEMS, Setup, setups
+from .memory import pss_mib
+from .setups import POOL_PROCESSES, SYSTEMS, Setup, pool_setups, setups
+
+PARTS = ("threads", "pools")
+# Each sample takes CPU time from the workers.
+MEMORY_INTERVAL_S = 1.0
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -32,6 +41,13 @@ def parse_arguments() -> argparse.Namespace:
             raise ValueError(text)
         return int(text)
 
+    parser.add_argument(
+        "--parts",
+        nargs="+",
+        choices=PARTS,
+        default=PARTS,
+        help="comparisons to run; `pools` compares the process pool with Celery's prefork",
+    )
     parser.add_argument("--rounds", type=count, default=5, help="rounds, each on fresh servers")
     parser.add_argument(
         "--concurrency", type=count, default=32, help="concurrent tasks in each worker process"
@@ -40,6 +56,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--backlog", type=count, default=12000, help="tasks in taskd's backlog; the slower peers have fewer"
     )
+    parser.add_argument("--pool-backlog", type=count, default=4000, help="tasks in each backlog of `pools`")
     parser.add_argument("--samples", type=count, default=200, help="measurements of the latency")
     parser.add_argument("--only", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="systems to run")
     parser.add_argument("--taskd", type=Path, help="binary to measure instead of TASKD_BIN or a new build")
@@ -69,7 +86,9 @@ def start_server(
     return port
 
 
-def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
+@contextlib.contextmanager
+def started(setup: Setup, options: argparse.Namespace, *sizes: int) -> Iterator[tuple[Process, Path]]:
+    """Starts the workers on a backlog. Yields the client and the workers' working directory."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.data_dir))).absolute()
         env = {
@@ -78,36 +97,73 @@ def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
             "PYTHONPATH": f"{ROOT / 'tests/workers'}{os.pathsep}{CLIENTS / 'python/src'}",
             **setup.env,
         }
-        log = directory / "python.log"
-        sizes = map(str, (math.ceil(options.backlog * setup.backlog_share), options.tasks, options.samples))
+        log, workers = directory / "python.log", directory / "workers"
+        workers.mkdir()
         client = Process(
-            [sys.executable, "-m", "bench.client", setup.module, *sizes], log, env=env, piped=True
+            [sys.executable, "-m", "bench.client", setup.module, *map(str, sizes)], log, env=env, piped=True
         )
         stack.callback(client.close)
-        assert client.child.stdout
-        if client.child.stdout.readline():
-            for command in setup.commands():
-                stack.callback(Process(command, log, env=env, group=True).close)
-        figures = client.child.stdout.readline()
-        if not figures:
-            sys.exit(f"{setup.name} failed:\n{client.output()[-4000:]}")
-        return dict(json.loads(figures))
+        read_line(setup, client)
+        for command in setup.commands():
+            stack.callback(Process(command, log, cwd=workers, env=env, group=True).close)
+        yield client, workers
+
+
+def read_line(setup: Setup, client: Process) -> bytes:
+    assert client.child.stdout
+    return client.child.stdout.readline() or sys.exit(f"{setup.name} failed:\n{client.output()[-4000:]}")
+
+
+def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
+    backlog = math.ceil(options.backlog * setup.backlog_share)
+    with started(setup, options, backlog, options.tasks, options.samples) as (client, _):
+        return dict(json.loads(read_line(setup, client)))
+
+
+def measure_pool(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
+    with started(setup, options, options.pool_backlog) as (client, workers):
+        samples = []
+        while not select.select([client.child.stdout], [], [], MEMORY_INTERVAL_S)[0]:
+            samples.append(pss_mib(workers))
+        peak = max([*samples, pss_mib(workers)], key=sum)
+        figures = json.loads(read_line(setup, client))
+        if len(peak) <= POOL_PROCESSES:
+            sys.exit(f"{setup.name} has {len(peak)} processes; expected a parent and {POOL_PROCESSES} more")
+        return {**figures, "memory": sum(peak), "processes": len(peak)}
+
+
+def run_rounds(
+    candidates: list[Setup],
+    measure_one: Callable[[Setup, argparse.Namespace], dict[str, float]],
+    options: argparse.Namespace,
+) -> report.Rounds:
+    selected = [setup for setup in candidates if setup.system in options.only]
+    rounds: dict[str, list[dict[str, float]]] = {setup.name: [] for setup in selected}
+    # The rounds are interleaved, so that a change in the machine's speed affects all systems.
+    for number in range(1, options.rounds + 1):
+        for setup in selected:
+            figures = measure_one(setup, options)
+            rounds[setup.name].append(figures)
+            cells = ", ".join(f"{name} {report.cell(name, [value])}" for name, value in figures.items())
+            print(f"round {number}: {setup.name}: {cells}", flush=True)
+    return rounds
 
 
 def main() -> None:
     options = parse_arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.data_dir.mkdir(parents=True, exist_ok=True)
-    selected = [setup for setup in setups(options.concurrency) if setup.system in options.only]
-    rounds: dict[str, list[dict[str, float]]] = {setup.name: [] for setup in selected}
     load = os.getloadavg()[0]
-    # The rounds are interleaved, so that a change in the machine's speed affects all systems.
-    for number in range(1, options.rounds + 1):
-        for setup in selected:
-            figures = measure(setup, options)
-            rounds[setup.name].append(figures)
-            cells = ", ".join(f"{name} {report.cell(name, [value])}" for name, value in figures.items())
-            print(f"round {number}: {setup.name}: {cells}", flush=True)
+    sections = []
+    if "threads" in options.parts:
+        rounds = run_rounds(setups(options.concurrency), measure, options)
+        sections.append((f"2 processes with {options.concurrency} tasks each", rounds, report.GOALS))
+    if "pools" in options.parts:
+        # A worker that has to compile its modules uses more memory.
+        for source in (sysconfig.get_path("purelib"), CLIENTS / "python/src"):
+            compileall.compile_dir(source, quiet=2)
+        rounds = run_rounds(pool_setups(), measure_pool, options)
+        sections.append((f"{POOL_PROCESSES} processes with one task each", rounds, report.POOL_GOALS))
 
     versions = [
         run([options.taskd, "--version"]).strip(),
@@ -115,8 +171,10 @@ def main() -> None:
     ]
     versions += [f"{name} {importlib.metadata.version(name)}" for name in SYSTEMS[1:]]
     print(f"\n{', '.join(versions)}, Python {platform.python_version()}")
-    print(f"{os.cpu_count()} CPUs, initial load {load:.1f}, concurrency 2 x {options.concurrency}")
-    print("", *report.table(rounds), "", *report.goals(rounds), sep="\n")
+    print(f"{os.cpu_count()} CPUs, initial load {load:.1f}")
+    for title, rounds, goals in sections:
+        if rounds:
+            print("", f"{title}:", "", *report.table(rounds), "", *report.goals(rounds, goals), sep="\n")
 
 
 main()

@@ -1,6 +1,7 @@
-"""Runs the scenarios against one system: `python -m bench.client MODULE BACKLOG TASKS SAMPLES`.
+"""Runs the scenarios against one system: `python -m bench.client MODULE BACKLOG [TASKS SAMPLES]`.
 
 Prints an empty line when the backlog is stored and the workers must start, and then the figures as JSON.
+Without TASKS and SAMPLES, it measures only the backlog.
 """
 
 import importlib
@@ -33,7 +34,7 @@ async def verify(system: ModuleType, handles: list[object]) -> None:
             raise ValueError(f"task {number} has a wrong result")
 
 
-async def measure(system: ModuleType, backlog: int, tasks: int, samples: int) -> dict[str, float]:
+async def measure(system: ModuleType, backlog: int, tasks: int = 0, samples: int = 0) -> dict[str, float]:
     if hasattr(system, "submit_many"):
         handles = system.submit_many(backlog)
     else:
@@ -45,6 +46,8 @@ async def measure(system: ModuleType, backlog: int, tasks: int, samples: int) ->
     drain = (backlog - first) / (end - start)
     await verify(system, handles)
     del handles
+    if not tasks:
+        return {"drain": drain}
 
     start = time.perf_counter()
     handles = [await system.submit(number) for number in range(tasks)]

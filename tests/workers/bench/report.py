@@ -1,5 +1,6 @@
 """Formats the figures, and compares taskd with the best peer."""
 
+import operator
 import statistics
 from collections.abc import Mapping, Sequence
 
@@ -11,8 +12,16 @@ COLUMNS = {
     "drain": "Backlog (tasks/s)",
     "p50": "Submit to result, p50 (ms)",
     "p99": "p99 (ms)",
+    "memory": "Memory, PSS (MiB)",
+    "processes": "Processes",
 }
-RATE_GOALS = {"one_by_one": 1.5, "drain": 5.0}
+RATES = ("one_by_one", "drain")
+
+# The bound on the ratio of taskd to each peer, by figure.
+Goals = Mapping[str, tuple[str, float]]
+RELATIONS = {"At least": operator.ge, "At most": operator.le, "Below": operator.lt}
+GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1)}
+POOL_GOALS: Goals = {"drain": ("At least", 3), "memory": ("At most", 1)}
 
 
 def spread(values: Sequence[float], style: str) -> str:
@@ -22,18 +31,19 @@ def spread(values: Sequence[float], style: str) -> str:
 
 
 def cell(figure: str, values: Sequence[float]) -> str:
-    return spread(values, ".0f" if figure in RATE_GOALS else ".2f")
+    return spread(values, ".2f" if figure in ("p50", "p99") else ".0f")
 
 
 def table(rounds: Rounds) -> list[str]:
-    lines = [f"| Configuration | {' | '.join(COLUMNS.values())} |", "|---" * (len(COLUMNS) + 1) + "|"]
+    columns = {figure: COLUMNS[figure] for figure in next(iter(rounds.values()))[0]}
+    lines = [f"| Configuration | {' | '.join(columns.values())} |", "|---" * (len(columns) + 1) + "|"]
     for name, measured in rounds.items():
-        cells = (cell(figure, [each[figure] for each in measured]) for figure in COLUMNS)
+        cells = (cell(figure, [each[figure] for each in measured]) for figure in columns)
         lines.append(f"| {name} | {' | '.join(cells)} |")
     return lines
 
 
-def goals(rounds: Rounds) -> list[str]:
+def goals(rounds: Rounds, bounds: Goals) -> list[str]:
     """Compares the best configurations of taskd and of each peer. A goal must hold for every peer."""
     systems: dict[str, list[str]] = {}
     for name in rounds:
@@ -43,22 +53,20 @@ def goals(rounds: Rounds) -> list[str]:
         return []
     lines = [f"| Scenario | {' | '.join(f'taskd ÷ {system}' for system in systems)} | Goal |"]
     lines.append("|---" * (len(systems) + 2) + "|")
-    for figure in (*RATE_GOALS, "p50"):
+    for figure, (relation, bound) in bounds.items():
         ours = best(rounds, own, figure)
         ratios = [
             [this / other for this, other in zip(ours, best(rounds, names, figure), strict=True)]
             for names in systems.values()
         ]
         medians = [statistics.median(each) for each in ratios]
-        goal = RATE_GOALS.get(figure)
-        target = f"At least {goal:g}" if goal else "Below 1"
-        verdict = "met" if (min(medians) >= goal if goal else max(medians) < 1) else "**missed**"
+        verdict = "met" if all(RELATIONS[relation](median, bound) for median in medians) else "**missed**"
         cells = " | ".join(spread(each, ".2f") for each in ratios)
-        lines.append(f"| {COLUMNS[figure]} | {cells} | {target}, {verdict} |")
+        lines.append(f"| {COLUMNS[figure]} | {cells} | {relation} {bound:g}, {verdict} |")
     return lines
 
 
 def best(rounds: Rounds, names: Sequence[str], figure: str) -> list[float]:
     """Returns each round's figure for the configuration that has the best median."""
     candidates = [[each[figure] for each in rounds[name]] for name in names]
-    return (max if figure in RATE_GOALS else min)(candidates, key=statistics.median)
+    return (max if figure in RATES else min)(candidates, key=statistics.median)

@@ -1,4 +1,4 @@
-"""The configurations that the benchmark compares. Each has two worker processes."""
+"""The configurations that the benchmark compares."""
 
 import sys
 from collections.abc import Mapping
@@ -7,6 +7,10 @@ from dataclasses import dataclass, field
 # The share of `--backlog` with which each system takes about one and a half seconds.
 BACKLOG_SHARES = {"taskd": 1.0, "Celery": 0.05, "Dramatiq": 0.125, "taskiq": 0.125}
 SYSTEMS = tuple(BACKLOG_SHARES)
+POOL_PROCESSES = 8
+
+TASKD = "taskd_worker run {module}:app --log-level warning"
+CELERY = "celery -A {module} worker --without-gossip --without-mingle --without-heartbeat --loglevel warning"
 
 
 @dataclass(frozen=True)
@@ -33,12 +37,19 @@ class Setup:
         return [[sys.executable, "-m", *line.format(module=self.module).split()] for line in self.workers]
 
 
+def pool_setups() -> list[Setup]:
+    """Returns the configurations that run one task at a time in each process."""
+    prefork = f"{CELERY} --pool prefork -c {POOL_PROCESSES}"
+    return [
+        Setup("taskd", "process pool", [f"{TASKD} --pool process --concurrency {POOL_PROCESSES}"]),
+        Setup("Celery", "prefork", [prefork]),
+        Setup("Celery", "tuned prefork", [f"{prefork} -O fast"]),
+    ]
+
+
 def setups(concurrency: int) -> list[Setup]:
-    """Returns two configurations of a system if neither is the best in every scenario."""
-    taskd = f"taskd_worker run {{module}}:app --processes 2 --concurrency {concurrency} --log-level warning"
-    celery = (
-        "celery -A {module} worker --without-gossip --without-mingle --without-heartbeat --loglevel warning"
-    )
+    """Returns the configurations with two processes. A system has two if neither is always the best."""
+    taskd = f"{TASKD} --processes 2 --concurrency {concurrency}"
     dramatiq = f"dramatiq {{module}} --processes 2 --threads {concurrency}"
     taskiq = (
         f"taskiq worker {{module}}:broker --workers 2 --max-async-tasks {concurrency} --max-prefetch 256 "
@@ -52,7 +63,7 @@ def setups(concurrency: int) -> list[Setup]:
     return [
         Setup("taskd", "threads", [taskd]),
         Setup("taskd", "async", [taskd]),
-        Setup("Celery", "threads", [f"{celery} --pool threads -c {concurrency} -n w{n}" for n in (1, 2)]),
+        Setup("Celery", "threads", [f"{CELERY} --pool threads -c {concurrency} -n w{n}" for n in (1, 2)]),
         Setup("Dramatiq", "2 ms polls", [dramatiq], polling(2)),
         Setup("Dramatiq", "20 ms polls", [dramatiq], polling(20)),
         Setup("taskiq", "stream", [taskiq]),

@@ -1,7 +1,7 @@
 from celery import Celery
 from celery.result import AsyncResult
 
-from . import TIMEOUT_S, redis_urls
+from . import TIMEOUT_S, VARIANT, redis_urls
 
 stored = redis_urls.stored
 
@@ -9,8 +9,8 @@ app = Celery("bench", broker=redis_urls.BROKER, backend=redis_urls.RESULTS)
 app.conf.update(
     # Without this, a task is lost with the worker that runs it.
     task_acks_late=True,
-    # Celery recommends a large prefetch count for short tasks.
-    worker_prefetch_multiplier=128,
+    # Celery recommends a large prefetch count for short tasks. The default is 4.
+    worker_prefetch_multiplier=4 if VARIANT == "prefork" else 128,
     worker_disable_rate_limits=True,
     worker_enable_remote_control=False,
     broker_connection_retry_on_startup=True,
