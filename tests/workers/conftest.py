@@ -13,6 +13,8 @@ from harness.cluster import ZOOKEEPER_JAR
 from harness.processes import find_program
 from harness.sdks import NPM_PACKAGE
 
+pytest.register_assert_rewrite("conformance")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tasks", type=int, default=10_000, help="number of tasks in the long fault test")
@@ -35,9 +37,13 @@ def missing(what: str) -> NoReturn:
     pytest.skip(message)
 
 
+def provided(variable: str) -> Path:
+    return Path(os.environ.get(variable) or missing(f"{variable} is not set")).absolute()
+
+
 @pytest.fixture(scope="session")
 def taskd() -> Path:
-    return Path(os.environ.get("TASKD_BIN") or missing("TASKD_BIN is not set")).absolute()
+    return provided("TASKD_BIN")
 
 
 @pytest.fixture(scope="session")

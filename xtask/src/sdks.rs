@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{process, stats};
 
 use crate::install::{self, Unpacked};
@@ -15,6 +15,7 @@ use crate::workspace::{Profile, Workspace, prebuilt};
 const PYTHON: &str = "clients/python";
 const TYPESCRIPT: &str = "clients/typescript";
 const SUITES: &str = "tests/workers";
+const FRAMEWORKS: &str = "tests/workers/frameworks";
 
 /// The default suites: their names, directories and command lines. They mostly wait, so they run concurrently.
 const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
@@ -69,6 +70,20 @@ pub(crate) fn package(
     Ok(())
 }
 
+/// Installs the packages that `test_frameworks.py` needs, and returns the environment variables that locate them.
+fn install_frameworks(workspace: &Workspace) -> Result<[(&'static str, PathBuf); 3]> {
+    // The name of the server's package contains its version, which depends on the Debian release.
+    let depends = process::output(Command::new("apt-cache").args(["depends", "postgresql"]), SUITE_WITHIN)?;
+    let server = depends.stdout.split_whitespace().find(|word| word.starts_with("postgresql-"));
+    let server = server.context("apt does not list the package postgresql; run `apt-get update`")?;
+    let requirements = format!("{FRAMEWORKS}/requirements.txt");
+    Ok([
+        ("TASKD_POSTGRES", Unpacked::ensure(workspace, server)?.path("")),
+        ("TASKD_FRAMEWORKS_PYTHON", install::virtual_env(workspace, &requirements, "frameworks")?),
+        ("TASKD_NEST", install::npm_project(workspace, &format!("{FRAMEWORKS}/nest"), "nest")?),
+    ])
+}
+
 /// The programs that the suites need.
 #[derive(Debug)]
 pub(crate) struct Suites {
@@ -98,7 +113,12 @@ impl Suites {
             install::zookeeper()?;
         }
         let line = if long { "pytest -m long --capture no" } else { "pytest" };
-        shell::run("pytest", self.command(workspace, &taskd, SUITES, line).args(args))
+        let mut command = self.command(workspace, &taskd, SUITES, line);
+        let mentions = |text: &str| args.iter().any(|arg| arg.contains(text));
+        if long && (mentions("test_frameworks.py") || !mentions(".py")) {
+            command.envs(install_frameworks(workspace)?);
+        }
+        shell::run("pytest", command.args(args))
     }
 
     /// Runs the default suites, and prints the output of those that fail.

@@ -122,6 +122,7 @@ def measure(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
 
 def measure_pool(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
     with started(setup, options, options.pool_backlog) as (client, workers):
+        assert client.child.stdout
         samples = []
         while not select.select([client.child.stdout], [], [], MEMORY_INTERVAL_S)[0]:
             samples.append(pss_mib(workers))

@@ -105,6 +105,11 @@ class Node:
                 raise RuntimeError(f"POST {path} returned {response.status}: {response.read()!r}")
             return json.load(response)
 
+    def attempts(self, task: str) -> list[Any]:
+        """Returns a task's attempts, without those that a worker declined or never received."""
+        view = self.get(f"/v1/tasks/{task}")
+        return [attempt for attempt in view["attempts"] if "never started" not in str(attempt.get("end"))]
+
     def cli(self, *args: str) -> str:
         return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
 

@@ -67,8 +67,8 @@ def find_program(variable: str, name: str) -> Path | None:
 
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Returns the environment for a child, without settings that could direct it to another cluster."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKD_")}
+    """Returns the environment for a child, without settings that could direct it to another server."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PG"))}
     # Otherwise, each of the many Python processes would compile the SDK again.
     inherited.pop("PYTHONDONTWRITEBYTECODE", None)
     return {**inherited, **(extra or {})}

@@ -32,6 +32,7 @@ const JAVASCRIPT: &[&str] = &[
     "tests/conformance/interop/typescript",
     "tests/page",
     "tests/workers/apps",
+    "tests/workers/frameworks/nest",
     "tests/workers/names",
     LINTERS,
 ];

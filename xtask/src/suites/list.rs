@@ -137,6 +137,8 @@ pub(super) const SUITES: &[Suite] = &[
         "Detection of planted bugs"),
     suite("worker-faults", 3, 100, Production, "test --workers --long test_faults.py",
         "10,000 worker tasks through HAProxy under faults"),
+    suite("frameworks", 5, 120, Production, "test --workers --long test_frameworks.py",
+        "Flask, Django, FastAPI and NestJS through a PostgreSQL restart and a rolling deployment"),
     suite("worker-scale", 1, ALONE, Production, "test --workers --long test_scale.py",
         "1,000 workers, and fairness with 100,000 queued tasks"),
     suite("overload", 13, ALONE, Production, "test --workers --long test_overload.py",

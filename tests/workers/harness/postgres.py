@@ -1,0 +1,56 @@
+"""A PostgreSQL server from Debian's package."""
+
+import contextlib
+import os
+import platform
+import pwd
+import shutil
+import signal
+import tempfile
+from pathlib import Path
+
+from .processes import Process, free_port, run
+
+
+class Postgres:
+    """A server that can be stopped and started again on the same port. `env` directs clients to it."""
+
+    def __init__(self, stack: contextlib.ExitStack, package: Path, log: Path) -> None:
+        """`package` is the directory into which the package was unpacked."""
+        self.env = {
+            "PGHOST": "127.0.0.1",
+            "PGPORT": str(free_port()),
+            "PGUSER": "postgres",
+            "PGDATABASE": "postgres",
+        }
+        self._log = log
+        # PostgreSQL does not run as root, and other users may be unable to read the checkout or `tmp_path`.
+        self._home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskd-postgres-")))
+        shutil.copytree(package / "usr", self._home / "usr", symlinks=True)
+        (self._binaries,) = self._home.glob("usr/lib/postgresql/*/bin")
+        self._launcher = ["env", f"LD_LIBRARY_PATH={self._home}/usr/lib/{platform.machine()}-linux-gnu"]
+        if os.geteuid() == 0:
+            user = pwd.getpwnam("nobody")
+            run(["chown", "-R", user.pw_name, self._home])
+            self._launcher += [
+                "setpriv",
+                f"--reuid={user.pw_uid}",
+                f"--regid={user.pw_gid}",
+                "--clear-groups",
+            ]
+        options = ["--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C"]
+        run([*self._launcher, self._binaries / "initdb", *options, "data"], self._home)
+        self._running = stack.enter_context(contextlib.ExitStack())
+        self.start()
+
+    def start(self) -> None:
+        options = ["-D", "data", "-h", self.env["PGHOST"], "-p", self.env["PGPORT"], "-k", ""]
+        server = Process([*self._launcher, self._binaries / "postgres", *options], self._log, cwd=self._home)
+        self._running.callback(server.wait)
+        self._running.callback(server.signal, signal.SIGINT)
+        status = self._home / "data/postmaster.pid"
+        server.until("PostgreSQL is ready", lambda: status.exists() and "ready" in status.read_text().split())
+
+    def stop(self) -> None:
+        """Aborts the open transactions, closes all connections and waits for the server to exit."""
+        self._running.close()
