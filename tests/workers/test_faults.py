@@ -20,7 +20,7 @@ import pytest
 from harness.cluster import Cluster, short_fence, start_haproxy
 from harness.proxy import Proxy
 from harness.records import Submission, violations
-from harness.sdks import SDKS, Client, ClientError, Project, Worker
+from harness.sdks import RUNTIMES, SDKS, Client, ClientError, Project, Worker
 
 APP = "faults"
 LEASE_S = 4
@@ -42,7 +42,7 @@ VICTIM_MS = (LEASE_S + 3) * 1000
 
 
 class Run:
-    """A cluster with two workers and one client of each SDK, and the faults that can hit it."""
+    """A cluster with two workers of each runtime and one client of each SDK, and its faults."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, taskd: Path, haproxy: Path, seed: int):
         self.random = random.Random(seed)
@@ -57,7 +57,7 @@ class Run:
         self.numbers = itertools.count()
         token = self.cluster.submit_token
         self.clients = [Client(self.project.client(sdk, self.proxy().url, token), APP) for sdk in SDKS]
-        for worker in [self.deploy(sdk) for sdk in SDKS * 2]:
+        for worker in [self.deploy(runtime) for runtime in RUNTIMES * 2]:
             worker.wait_until(self.cluster.leader(), "ready")
 
     def proxy(self) -> Proxy:
@@ -66,10 +66,10 @@ class Run:
         self.project.stack.callback(self.proxies[-1].close)
         return self.proxies[-1]
 
-    def deploy(self, sdk: str) -> Worker:
+    def deploy(self, runtime: str) -> Worker:
         proxy = self.proxy()
-        flags = (*WORKER_FLAGS, "--label", f"sdk={sdk}")
-        worker = self.project.worker(sdk, APP, proxy.url, *flags, token=self.cluster.work_token)
+        flags = (*WORKER_FLAGS, "--label", f"runtime={runtime}")
+        worker = self.project.worker(runtime, APP, proxy.url, *flags, token=self.cluster.work_token)
         self.workers[worker.name] = (worker, proxy)
         return worker
 
@@ -87,11 +87,13 @@ class Run:
                 Submission(client.submit(handler, *args, lock=lock, **RETRIES), number, lock)
             )
 
-    def victim(self, sdk: str) -> str:
+    def victim(self, runtime: str) -> str:
         """Starts a long task that ignores cancellation, and returns the name of its worker."""
         while True:
             number = next(self.numbers)
-            task = self.clients[0].submit("block", number, VICTIM_MS, require=[f"sdk={sdk}"], **RETRIES)
+            task = self.clients[0].submit(
+                "block", number, VICTIM_MS, require=[f"runtime={runtime}"], **RETRIES
+            )
             self.submissions.append(Submission(task, number))
             name = self.project.started(task).worker
             # A worker that is shutting down can receive one last task.
@@ -99,17 +101,17 @@ class Run:
                 self.victims.append(task)
                 return name
 
-    def kill_worker(self, sdk: str) -> None:
-        self.workers.pop(self.victim(sdk))[0].process.close()
-        self.deploy(sdk)
+    def kill_worker(self, runtime: str) -> None:
+        self.workers.pop(self.victim(runtime))[0].process.close()
+        self.deploy(runtime)
 
-    def redeploy_worker(self, sdk: str) -> None:
-        self.retired.append(self.workers.pop(self.victim(sdk))[0])
+    def redeploy_worker(self, runtime: str) -> None:
+        self.retired.append(self.workers.pop(self.victim(runtime))[0])
         self.retired[-1].process.signal(signal.SIGTERM)
-        self.deploy(sdk)
+        self.deploy(runtime)
 
-    def partition_worker(self, sdk: str) -> None:
-        self.workers[self.victim(sdk)][1].partition(LEASE_S + 2)
+    def partition_worker(self, runtime: str) -> None:
+        self.workers[self.victim(runtime)][1].partition(LEASE_S + 2)
 
     def restart_follower(self) -> None:
         node = self.random.choice(self.cluster.followers())
@@ -131,10 +133,10 @@ class Run:
             ("leader restarts", functools.partial(self.stop_leader, signal.SIGTERM)),
             ("leader kills", functools.partial(self.stop_leader, signal.SIGKILL)),
         ]
-        for sdk in SDKS:
-            found.append(("worker kills", functools.partial(self.kill_worker, sdk)))
-            found.append(("redeployments", functools.partial(self.redeploy_worker, sdk)))
-            found.append(("partitions", functools.partial(self.partition_worker, sdk)))
+        for runtime in RUNTIMES:
+            found.append(("worker kills", functools.partial(self.kill_worker, runtime)))
+            found.append(("redeployments", functools.partial(self.redeploy_worker, runtime)))
+            found.append(("partitions", functools.partial(self.partition_worker, runtime)))
         self.random.shuffle(found)
         return found
 

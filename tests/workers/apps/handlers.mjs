@@ -1,57 +1,16 @@
 // The JavaScript handlers of the worker suites. `handlers.py` defines the same tasks.
 
-import { openSync, writeFileSync, writeSync } from "node:fs";
-import { dirname, join } from "node:path";
 import { performance } from "node:perf_hooks";
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
 
 import { App, context, Fail, Retry } from "taskd-worker";
 
-const BEAT_MS = 20;
-/** Only the first execution of a task runs for longer than this, so that retries finish quickly. */
-const RETRY_MS_MAX = 200;
-
-const { SUITE_RECORDS, SUITE_WORKER = "client", SUITE_APP = "unused" } = process.env;
-const records = openSync(SUITE_RECORDS, "a");
+import { defineFeatures } from "./features.mjs";
+import * as hazards from "./hazards.mjs";
+import { beats, countCall, finish, record } from "./recording.mjs";
 
 class CardDeclined extends Error {}
-
-function record(event) {
-  const { id, attempt } = context();
-  writeSync(records, `${event} ${id} ${attempt} ${SUITE_WORKER} ${process.pid} ${process.hrtime.bigint()}\n`);
-}
-
-/**
- * Returns the number of this call of the task's handler, starting at 1.
- * The attempt number can be higher, because it also counts assignments that never started.
- */
-function countCall() {
-  for (let number = 1; ; number++) {
-    try {
-      writeFileSync(join(dirname(SUITE_RECORDS), `call-${context().id}-${number}`), "", { flag: "wx" });
-      return number;
-    } catch (error) {
-      if (error.code !== "EEXIST") throw error;
-    }
-  }
-}
-
-/** Records the start, and then a heartbeat for each iteration until the time has passed. */
-function* beats(ms, call = 0) {
-  if (ms > RETRY_MS_MAX && (call || countCall()) > 1) ms = RETRY_MS_MAX;
-  record("start");
-  const deadline = performance.now() + ms;
-  while (performance.now() < deadline) {
-    yield BEAT_MS;
-    record("beat");
-  }
-}
-
-function finish(number) {
-  record("end");
-  return [number, context().attempt];
-}
 
 function blockFor(ms) {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -62,6 +21,8 @@ function authorize(message) {
 }
 
 const handlers = {
+  ...hazards,
+
   /** Checks for cancellation. */
   async work(number, ms, failures = 0) {
     const call = failures > 0 ? countCall() : 0;
@@ -168,9 +129,9 @@ const handlers = {
 };
 
 export function define(name) {
-  const app = new App(name, { requestTimeout: "60s" });
+  const app = new App(name, { requestTimeout: "60s", ...(process.env.SUITE_CAPTURE_LOGS && { captureLogs: true }) });
   const tasks = Object.fromEntries(Object.entries(handlers).map(([task, handler]) => [task, app.task(task, handler)]));
-  return { app, tasks };
+  return { app, tasks: { ...tasks, ...defineFeatures(app) } };
 }
 
-export const { app } = define(SUITE_APP);
+export const { app } = define(process.env.SUITE_APP ?? "unused");

@@ -1,74 +1,36 @@
 """The Python handlers of the worker suites. `handlers.mjs` defines the same tasks."""
 
 import asyncio
+import contextlib
 import ctypes
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any
 
-from taskd_worker import App, Fail, Retry, Task, context
-
-BEAT_S = 0.02
-# Only the first execution of a task runs for longer than this, so that retries finish quickly.
-RETRY_MS_MAX = 200
-
-RECORDS = Path(os.environ["SUITE_RECORDS"])
-WORKER = os.environ.get("SUITE_WORKER", "client")
-records = os.open(RECORDS, os.O_WRONLY | os.O_APPEND)
+import features
+import hazards
+from recording import BEAT_S, beats, count_call, duration_s, finish, record
+from taskd_worker import App, Fail, Interrupted, Retry, Task, context
 
 
 class CardDeclined(Exception):
     pass
 
 
-def record(event: str) -> None:
-    attempt = context()
-    line = f"{event} {attempt.id} {attempt.attempt} {WORKER} {os.getpid()} {time.monotonic_ns()}\n"
-    os.write(records, line.encode())
-
-
-def beats(ms: int, call: int = 0) -> Iterator[None]:
-    """Records the start, and then a heartbeat for each iteration until the time has passed."""
-    if ms > RETRY_MS_MAX and (call or count_call()) > 1:
-        ms = RETRY_MS_MAX
-    record("start")
-    deadline = time.monotonic() + ms / 1000
-    while time.monotonic() < deadline:
-        yield
-        record("beat")
-
-
-def count_call() -> int:
-    """Returns the number of this call of the task's handler, starting at 1.
-
-    The attempt number can be higher, because it also counts assignments that never started.
-    """
-    number = 1
-    while True:
-        try:
-            RECORDS.with_name(f"call-{context().id}-{number}").touch(exist_ok=False)
-        except FileExistsError:
-            number += 1
-        else:
-            return number
-
-
-def finish(number: int) -> list[int]:
-    record("end")
-    return [number, context().attempt]
-
-
 def work(number: int, ms: int, failures: int = 0) -> list[int] | None:
-    """Checks for cancellation."""
+    """Checks for cancellation, unless the process pool interrupts it first."""
     call = count_call() if failures else 0
-    for _ in beats(ms, call):
-        time.sleep(BEAT_S)
-        if context().cancelled:
-            record("stop")
-            return None
+    try:
+        for _ in beats(ms, call):
+            time.sleep(BEAT_S)
+            if context().cancelled:
+                record("stop")
+                return None
+    except Interrupted:
+        record("stop")
+        raise
     if 0 < call <= failures:
         raise CardDeclined("try again")
     return finish(number)
@@ -85,26 +47,43 @@ async def sleep(number: int, ms: int) -> list[int]:
     return finish(number)
 
 
+def persist(ms: int, pause: Callable[[], object]) -> None:
+    """Writes the same records as `beats`, and ignores interruptions."""
+    deadline, events = time.monotonic() + duration_s(ms), iter(["start"])
+    while True:
+        with contextlib.suppress(Interrupted):
+            while True:
+                record(next(events, "beat"))
+                if time.monotonic() >= deadline:
+                    return
+                pause()
+
+
 async def block(number: int, ms: int) -> list[int]:
     """Blocks the event loop."""
-    for _ in beats(ms):
-        time.sleep(BEAT_S)  # noqa: ASYNC251
+    persist(ms, lambda: time.sleep(BEAT_S))
     return finish(number)
 
 
 def spin(number: int, ms: int) -> list[int]:
-    for _ in beats(ms):
+    def compute() -> None:
         until = time.monotonic() + BEAT_S
         while time.monotonic() < until:
             pass
+
+    persist(ms, compute)
     return finish(number)
 
 
 def freeze() -> None:
     """Blocks in native code and holds the interpreter lock, so that no other thread can run."""
-    record("start")
-    while True:
-        ctypes.PyDLL(None).sleep(600)
+    # Unlike `sleep`, a deadlock does not return to the interpreter after a signal.
+    lock, mutex = ctypes.PyDLL(None).pthread_mutex_lock, ctypes.create_string_buffer(64)
+    lock(mutex)
+    with contextlib.suppress(Interrupted):
+        record("start")
+        lock(mutex)
+    lock(mutex)
 
 
 def crash() -> list[int]:
@@ -193,12 +172,15 @@ async def relay(name: str, task: str, args: list[Any]) -> Any:
 
 
 HANDLERS: list[Callable[..., Any]] = [work, sleep, block, spin, freeze, crash, echo, add, repeat, nothing]
-HANDLERS += [describe, describe_step, postpone, reject, charge, resume, relay]
+HANDLERS += [describe, describe_step, postpone, reject, charge, resume, relay, *hazards.HANDLERS]
 
 
 def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
-    defined = App(name, request_timeout=60)
-    return defined, {handler.__name__: defined.task(handler) for handler in HANDLERS}
+    options: dict[str, Any] = {"capture_logs": True} if "SUITE_CAPTURE_LOGS" in os.environ else {}
+    defined = App(name, request_timeout=60, **options)
+    return defined, {handler.__name__: defined.task(handler) for handler in HANDLERS} | features.define(
+        defined
+    )
 
 
 app, _ = define(os.environ.get("SUITE_APP", "unused"))

@@ -110,8 +110,8 @@ class Node:
         view = self.get(f"/v1/tasks/{task}")
         return [attempt for attempt in view["attempts"] if "never started" not in str(attempt.get("end"))]
 
-    def cli(self, *args: str) -> str:
-        return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
+    def cli(self, *args: str, check: bool = True) -> str:
+        return run([self._taskd, *args], env={"TASKD_ADDR": self.address}, check=check)
 
 
 def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:

@@ -74,8 +74,10 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     return {**inherited, **(extra or {})}
 
 
-def run(command: Command, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
-    """Runs a command that must succeed, and returns its standard output."""
+def run(
+    command: Command, cwd: Path | None = None, env: Mapping[str, str] | None = None, check: bool = True
+) -> str:
+    """Runs a command, and returns its standard output. With `check`, the command must succeed."""
     done = subprocess.run(
         command,
         cwd=cwd,
@@ -86,7 +88,7 @@ def run(command: Command, cwd: Path | None = None, env: Mapping[str, str] | None
         timeout=5 * DEADLINE_S,
         check=False,
     )
-    if done.returncode != 0:
+    if check and done.returncode != 0:
         raise RuntimeError(f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done.stdout
 

@@ -22,9 +22,16 @@ NPM_PACKAGE = CLIENTS / "typescript"
 RELEASES = sorted(path.parent for path in ROOT.glob("tests/released/*/sdks.tar.gz"))
 
 SDKS = ("python", "typescript")
+PROCESS_POOL = "process-pool"
+# The ways to run handlers: each SDK with its defaults, and Python with `--pool process`.
+RUNTIMES = (*SDKS, PROCESS_POOL)
 CLIENT_COMMANDS = {"python": [sys.executable, "client.py"], "typescript": ["node", "client.mjs"]}
 
 Plan = dict[str, Any]
+
+
+def sdk_of(runtime: str) -> str:
+    return "python" if runtime == PROCESS_POOL else runtime
 
 
 def unpack(archive: Path, directory: Path) -> Path:
@@ -121,8 +128,8 @@ class Client:
     def result(self, task: str, timeout_s: float = DEADLINE_S) -> Any:
         return self._call("result", id=task, timeout=timeout_s)
 
-    def results(self, tasks: Sequence[str]) -> list[Any]:
-        return list(self._call("results", ids=tasks, timeout=DEADLINE_S))
+    def results(self, tasks: Sequence[str], timeout_s: float = DEADLINE_S) -> list[Any]:
+        return list(self._call("results", ids=tasks, timeout=timeout_s))
 
     def run(self, task: str, *args: object, **options: object) -> Any:
         return self.result(self.submit(task, *args, **options))
@@ -160,15 +167,23 @@ class Project:
         return client
 
     def worker(
-        self, sdk: str, app: str, url: str, *flags: str, token: str = "", module: str = "handlers"
+        self,
+        runtime: str,
+        app: str,
+        url: str,
+        *flags: str,
+        token: str = "",
+        module: str = "handlers",
+        env: Mapping[str, str] | None = None,
     ) -> "Worker":
-        name = f"{sdk}-{next(self._numbers)}"
-        env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name}
+        name = f"{runtime}-{next(self._numbers)}"
+        env = self._environment(url, token) | {"SUITE_APP": app, "SUITE_WORKER": name, **(env or {})}
         commands = {
             "python": [sys.executable, "-m", "taskd_worker", "run", f"{module}:app"],
             "typescript": ["node", str(self._clients / "typescript/dist/cli.js"), "run", f"{module}.mjs"],
         }
-        command = [*commands[sdk], "--name", name, *flags]
+        commands[PROCESS_POOL] = [*commands["python"], "--pool", "process"]
+        command = [*commands[runtime], "--name", name, *flags]
         worker = Worker(name, Process(command, self.directory / f"{app}-{name}.log", env=env))
         self.stack.callback(worker.process.close)
         return worker

@@ -1,0 +1,1 @@
+"""The cases that `test_conformance.py` runs for each SDK."""

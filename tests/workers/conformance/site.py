@@ -1,0 +1,126 @@
+"""The resources of a case, and the list of all cases."""
+
+import contextlib
+import json
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from harness.cluster import Node
+from harness.processes import poll
+from harness.proxy import Proxy
+from harness.records import overlaps
+from harness.sdks import (
+    PROCESS_POOL,
+    RUNTIMES,
+    SDKS,
+    Client,
+    ClientError,
+    ClientProcess,
+    Project,
+    Worker,
+    sdk_of,
+)
+
+# Longer than any test runs.
+FOREVER_MS = 600_000
+# Starting all workers at once would starve the running ones of CPU time.
+starting = threading.Semaphore(2)
+
+
+@dataclass
+class Site:
+    """The resources of one case."""
+
+    runtime: str
+    app: str
+    node: Node
+    project: Project
+    clients: dict[str, ClientProcess]
+    stack: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    @property
+    def sdk(self) -> str:
+        return sdk_of(self.runtime)
+
+    @property
+    def shared(self) -> Client:
+        """The client for the runtime's shared worker, whose handlers are never stopped."""
+        return Client(self.clients[self.sdk], self.runtime)
+
+    @property
+    def own(self) -> Client:
+        """The client for the workers that the case starts."""
+        return Client(self.clients[self.sdk], self.app)
+
+    @property
+    def other_sdk(self) -> str:
+        return next(sdk for sdk in SDKS if sdk != self.sdk)
+
+    def worker(self, *flags: str, via: Proxy | None = None, **env: str) -> Worker:
+        with starting:
+            url = via.url if via else self.node.url
+            flags = ("--kill-grace", "500ms", "--concurrency", "3", *flags)
+            worker = self.project.worker(self.runtime, self.app, url, *flags, env=env)
+            self.stack.callback(worker.process.close)
+            worker.wait_until(self.node, "ready")
+        return worker
+
+    def worker_with_two_processes(self, *flags: str) -> Worker:
+        """Starts a worker that runs one task in each process."""
+        if self.runtime == PROCESS_POOL:
+            return self.worker("--concurrency", "2", *flags)
+        return self.worker("--processes", "2", "--concurrency", "1", *flags)
+
+    def ready_workers(self) -> int:
+        kinds = self.node.get("/v1/workers")["kinds"]
+        return sum(kind["workers"] for kind in kinds if kind["kind"] == f"{self.app}.work")
+
+    def proxy(self, drop: Callable[[bytes], bool] = lambda _: False) -> Proxy:
+        return self.stack.enter_context(contextlib.closing(Proxy(self.node.port, drop)))
+
+    def returned(self, task: str) -> list[int]:
+        """Waits for a result of the form `[number, attempt]`, and returns `[number, call of the handler]`."""
+        number, attempt = self.own.result(task)
+        attempts = [execution.attempt for execution in self.project.records.executions(task)]
+        return [number, attempts.index(attempt) + 1]
+
+    def reported_failures(self, task: str) -> list[Any]:
+        """Returns the argument of each call of a `doomed` task's failure callback."""
+        path = self.project.directory / f"failure-{task}"
+        return [json.loads(line) for line in path.read_text().split("\n")[:-1]] if path.exists() else []
+
+    def reported_failure(self, task: str) -> Any:
+        (reported,) = poll(f"the failure callback of {task}", lambda: self.reported_failures(task))
+        return reported
+
+    def assert_no_overlap(self, task: str, executions: int) -> None:
+        found = self.project.records.executions(task)
+        assert len(found) == executions
+        assert overlaps(found) == []
+
+
+Case = Callable[[Site], None]
+# Each case, once for each runtime that it applies to.
+CASES: list[tuple[Case, str]] = []
+
+
+def case(function: Case) -> Case:
+    """Registers a case for each SDK."""
+    CASES.extend((function, sdk) for sdk in SDKS)
+    return function
+
+
+def worker_case(function: Case) -> Case:
+    """Registers a case for each SDK, and for Python's process pool."""
+    CASES.extend((function, runtime) for runtime in RUNTIMES)
+    return function
+
+
+def failure(client: Client, task: str) -> ClientError:
+    with pytest.raises(ClientError) as raised:
+        client.result(task)
+    assert raised.value.name == "TaskFailed"
+    return raised.value
