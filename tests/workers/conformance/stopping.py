@@ -11,7 +11,7 @@ from harness.sdks import (
     Client,
 )
 
-from .site import FOREVER_MS, Site, failure, worker_case
+from .site import FOREVER_MS, Site, case, failure, worker_case
 
 LEASE_S = 5
 
