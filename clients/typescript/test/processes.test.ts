@@ -1,13 +1,31 @@
 // The isolation and the replacement of handler processes.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { after, afterEach, before, beforeEach, describe, it } from "node:test";
 
 import { App } from "taskd-worker";
 
-import { app, block, crash, doomed, hesitate, hold, leak, litter, mail, offload, pid } from "./faults.js";
+import {
+  abandon,
+  app,
+  block,
+  blockLater,
+  crash,
+  doomed,
+  hesitate,
+  hold,
+  leak,
+  litter,
+  mail,
+  offload,
+  pid,
+  tidy,
+} from "./faults.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
 
 const WAIT = { timeout: "60s" };
@@ -78,34 +96,77 @@ describe("handler processes", { timeout: 500_000 }, () => {
     });
   }
 
-  it("moves waiting tasks out of a blocked process without interrupting it", async () => {
-    start();
-    const blocking = await block.submit("a");
-    await worker.printed(/blocking a/);
-    const moved = await hold.submit(".");
-    const other = await moved.result(WAIT);
+  it("frees the neighbors of a blocking task, but does not interrupt one that runs alone", async (t) => {
+    // One worker for each case, because each takes 30 s.
+    const launch = (name: string) => {
+      const program = taskdWorker(["run", pathOf("faults.js"), "--label", `case=${name}`], directory);
+      t.after(() => program.interrupt());
+      return [program, { require: [`case=${name}`] }] as const;
+    };
+    const [alone, onAlone] = launch("alone");
+    const [shared, onShared] = launch("shared");
+    const [late, onLate] = launch("late");
+
+    const first = await (await pid.using(onAlone).submit()).result(WAIT);
+    const long = await block.using(onAlone).submit("native");
+    await alone.printed(/blocking native/);
+    const moved = await hold.using(onAlone).submit(".");
+
+    await (await blockLater.using(onLate).submit("go")).result(WAIT);
+    const neighbors = [await hold.using(onShared).submit("a"), await hold.using(onLate).submit("a")];
+    const culprit = await block.using(onShared).submit("b", "go");
+    await Promise.all([shared.printed(/holding a/), late.printed(/holding a/)]);
+    assert.notEqual((await moved.result(WAIT)).pid, first);
+    open("go");
+    await Promise.all([shared.printed(/blocking b/), late.printed(/blocking later/)]);
     open("a");
-    assert.notEqual(await blocking.result(WAIT), other.pid);
-    await worker.interrupt();
-    assert.deepEqual(worker.output.match(/blocking a|holding/g), ["blocking a", "holding"]);
+    for (const { retriesLeft } of await app.results(neighbors, { timeout: "2m" }))
+      assert.equal(retriesLeft, 1);
+    await shared.printed(/faults.block blocked the event loop/);
+
+    ["b", "native"].forEach(open);
+    assert.ok(await culprit.result(WAIT));
+    assert.equal(await long.result(WAIT), first);
+    await alone.interrupt();
+    assert.deepEqual(alone.output.match(/blocking|holding/g), ["blocking", "holding"]);
   });
 
-  it("protects an at-most-once task from the uncaught errors of its predecessor", async () => {
-    start();
-    const pids = [await currentPid()];
-    for (const how of ["throw", "none", "reject", "none"])
+  it("never runs an at-most-once task among the leftovers of its predecessor", async () => {
+    start(["--concurrency", "1"]);
+    const pids = [await (await litter.using({ onLost: "requeue" }).submit("promise")).result(WAIT)];
+    for (const how of ["promise", "timer", "request", "subprocess", "none"])
       pids.push(await (await litter.submit(how)).result(WAIT));
-    assert.deepEqual(
-      pids.map((each) => pids.indexOf(each)),
-      [0, 1, 1, 3, 3],
-    );
+    assert.equal(new Set(pids).size, 6);
   });
 
-  it("isolates tasks even if the app listens on a fixed address", async () => {
-    start([], { FAULTS_LISTEN: "1" });
-    const pids = [await currentPid(), await (await litter.submit("none")).result(WAIT), await currentPid()];
-    assert.equal(new Set(pids).size, 3);
+  it("reuses the process of an at-most-once task that left nothing running", async (t) => {
+    const server = createServer((_, response) => response.end("paid")).listen(0, "127.0.0.1");
+    t.after(() => server.close().closeAllConnections());
+    await once(server, "listening");
+    const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    start(["--concurrency", "1"]);
+    const pids = await app.results(await tidy.submitMany([[address], [address], [address], [address]]), WAIT);
+    assert.ok(new Set(pids).size < pids.length, worker.output);
   });
+
+  it("ends a stopped attempt only after its work in preloaded threads and in libuv's pool", async () => {
+    start(["--import", pathOf("preload.js")]);
+    for (const how of ["nothing", "pool", "port", "file", "crypto"]) {
+      const handle = await abandon.using({ stopGrace: how === "nothing" ? "50s" : 300 }).submit(how);
+      const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
+      await handle.cancel();
+      await assert.rejects(handle.result(WAIT), { state: "cancelled" });
+      assert.equal(existsSync(`/proc/${owner}`), how === "nothing", how);
+    }
+  });
+
+  for (const resource of ["address", "lock"]) {
+    it(`isolates tasks even if the app holds an exclusive ${resource}`, async () => {
+      start([], { FAULTS_EXCLUSIVE: resource });
+      const pids = [await currentPid(), await (await litter.submit("none")).result(WAIT), await currentPid()];
+      assert.equal(new Set(pids).size, 3);
+    });
+  }
 
   it("ends a stopped attempt only after its threads", async () => {
     start();

@@ -6,6 +6,8 @@ import { type End, LOG_BYTES_MAX, type Outcome, type Start, type StopReason } fr
 export interface Attempt {
   start: Start;
   startedMs?: number;
+  /** Identifies a started attempt in a `Snapshot`. */
+  ticket?: number;
   checkpoint?: string;
   log?: string;
   stop?: StopReason;

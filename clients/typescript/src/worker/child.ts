@@ -3,6 +3,7 @@
 import { once } from "node:events";
 import { writeSync } from "node:fs";
 import { Socket } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 
 import { describeError } from "../errors.js";
@@ -10,18 +11,19 @@ import type { Controls } from "../execute.js";
 import { attemptKey, type Outcome, type Report, type Start, type StopReason } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import { captureError, captureIncident, flushSentry } from "../sentry.js";
+import { Activity } from "./activity.js";
 import { captureOutput } from "./capture.js";
+import { Leftovers } from "./leftovers.js";
 import { LoadError, loadApp } from "./load.js";
-import { type Command, type Event, FD, PROBE, type Probe, readMessages } from "./messages.js";
+import { type Command, type Event, FD, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
 import { killGroup } from "./system.js";
 import { watchTerminal } from "./terminal.js";
 import { Threads } from "./threads.js";
+import { trackWork, Work } from "./work.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
 const REPEAT_PROGRESS_MS = 20;
-const MEMORY_CHECK_MS = 1000;
-/** The time that an attempt without a timeout has after an uncaught error of an earlier task, which may have made it hang. */
-const AFTER_ERROR_MS_MAX = 600_000;
+const THREAD_CHECK_MS = 20;
 
 const ABORT_REASONS: Record<StopReason, [message: string, name: string]> = {
   cancelled: ["the task was canceled", "AbortError"],
@@ -33,7 +35,8 @@ const ABORT_REASONS: Record<StopReason, [message: string, name: string]> = {
 
 const [, , target = "", devUrl, memoryLimit] = process.argv;
 const memoryBytesMax = Number(memoryLimit);
-let memoryTimer: NodeJS.Timeout | undefined;
+/** Set by the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
+let checksMemory = false;
 
 const attempts = new Map<string, Attempt>();
 
@@ -43,12 +46,11 @@ let heldEnds = "";
 let isStartNext = false;
 /** True while a line may be incomplete, which a probe must not interrupt. */
 let isWriting = false;
-/** True once the supervisor has taken back the attempts that have not started. */
-let isClosed = false;
 
 class Attempt implements Controls {
   readonly key: string;
   readonly start: Start;
+  work: Work | undefined;
   /** Created on first use, because it costs more than a quick handler does. */
   #controller: AbortController | undefined;
   #progress: Report | undefined;
@@ -69,6 +71,8 @@ class Attempt implements Controls {
 
   abort(reason: StopReason): void {
     emit({ type: "aborted", key: this.key });
+    // Listeners can start further work, such as deleting a file.
+    if (this.work) enter(this.work);
     (this.#controller ??= new AbortController()).abort(new DOMException(...ABORT_REASONS[reason]));
   }
 
@@ -122,9 +126,8 @@ function emitCrash(error: unknown): void {
   else emit({ type: "crash", message: `${type}: ${message}`, details: traceback });
 }
 
-/** The checks begin with the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
 function checkMemory(): void {
-  memoryTimer ??= setInterval(checkMemory, MEMORY_CHECK_MS);
+  checksMemory = true;
   const bytes = process.memoryUsage.rss();
   if (bytes > memoryBytesMax) emit({ type: "retire", reason: `it uses ${Math.ceil(bytes / 2 ** 20)} MiB` });
 }
@@ -134,23 +137,9 @@ function currentKey(runtime: Runtime): string | undefined {
   return start && attemptKey(start.attempt);
 }
 
-/** Runs before Node.js handles an uncaught error. An isolated attempt survives the error of a task that has already finished. */
-function onUncaught(runtime: Runtime, error: unknown): void {
-  const [running] = attempts.values();
-  const origin = currentKey(runtime);
-  if (!running?.start.isolate || origin === undefined || origin === running.key) return emitCrash(error);
-  process.once("uncaughtException", () => console.error(error));
-  emit({ type: "retire", reason: `the finished attempt ${origin} caused an uncaught error` });
-  if (running.start.run_timeout_ms === undefined) setTimeout(() => process.exit(1), AFTER_ERROR_MS_MAX);
-}
-
 /** Runs on top of the stack of the code that blocks the event loop. */
-function onProbe(runtime: Runtime, request: Probe): void {
+function onProbe(runtime: Runtime): void {
   if (isWriting) return;
-  if (request === "close") {
-    isClosed = true;
-    return emit({ type: "closed" });
-  }
   // The first lines are the message, this function and the watchdog's expression.
   const stack = String(new Error().stack).split("\n").slice(3).join("\n");
   emit({ type: "blocked", key: currentKey(runtime), stack });
@@ -158,17 +147,33 @@ function onProbe(runtime: Runtime, request: Probe): void {
 
 function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
   isStartNext = !isLast;
-  // A probe must not run between the check and the event.
-  isWriting = true;
-  if (attempt.isAborted || isClosed) {
-    isWriting = false;
-    return attempt.end({ outcome: "declined" });
-  }
+  const ticket = attempt.isAborted ? undefined : activity.admit();
+  if (ticket === undefined) return attempt.end({ outcome: "declined" });
   emit({ type: "started", key: attempt.key });
+  const work = (attempt.work = new Work(ticket));
+  const usesThreads = (): boolean => work.hasRequests || threads.mayRun(work);
+  const leftovers = attempt.start.isolate ? new Leftovers() : undefined;
+  const end = (outcome: Outcome): void => {
+    attempt.end(outcome);
+    if (!leftovers) return work.close();
+    leftovers.check(usesThreads, (leftover) => {
+      work.close();
+      if (leftover) emit({ type: "retire", reason: `${attempt.start.kind} left work behind (${leftover})` });
+      else emit({ type: "clean" });
+    });
+  };
+  enter(work);
   void runtime.execute(attempt.start, attempt).then((outcome) => {
-    if (attempt.isAborted) void threads.stopped(attempt.start).then(() => attempt.end(outcome));
-    else attempt.end(outcome);
+    if (attempt.isAborted) void waitWhile(usesThreads).then(() => end(outcome));
+    else end(outcome);
   });
+}
+
+/** The supervisor kills the process if this exceeds the grace period. */
+async function waitWhile(usesThreads: () => boolean): Promise<void> {
+  // The `worker` event of a thread that was just created is still pending.
+  await sleep(0);
+  while (usesThreads()) await sleep(THREAD_CHECK_MS);
 }
 
 async function exit(runtime: Runtime): Promise<void> {
@@ -205,11 +210,17 @@ function obey(runtime: Runtime, command: Command): void {
 for (const signal of ["SIGTERM", "SIGINT", "SIGHUP"]) process.on(signal, () => undefined);
 watchTerminal();
 
+const activity = new Activity();
 // The empty options keep the application's loaders out of the thread.
-const watchdog = new Worker(new URL("./watchdog.js", import.meta.url), { execArgv: [], env: {} });
+const watchdog = new Worker(new URL("./watchdog.js", import.meta.url), {
+  execArgv: [],
+  env: {},
+  workerData: activity.buffer,
+});
 await once(watchdog, "message");
 watchdog.on("error", die);
 const threads = new Threads();
+const enter = trackWork(activity);
 
 try {
   const runtime = await loadApp(target);
@@ -217,7 +228,6 @@ try {
   await runtime.startUp();
   const description = runtime.describe();
   if (description.kinds.length === 0) throw new LoadError("the app defines no tasks");
-  threads.current = () => runtime.current?.();
   if (description.captureLogs)
     captureOutput((text) => {
       const key = currentKey(runtime);
@@ -225,11 +235,15 @@ try {
       if (key && attempts.has(key)) emit({ type: "log", key, text });
     });
   Object.defineProperty(globalThis, Symbol.for(PROBE), { value: onProbe.bind(undefined, runtime) });
-  process.on("uncaughtExceptionMonitor", (error) => onUncaught(runtime, error));
+  process.on("uncaughtExceptionMonitor", emitCrash);
   process.on("exit", () => heldEnds && emit());
   const commands = new Socket({ fd: FD.commands, readable: true, writable: false });
   commands.on("error", die).on("close", die);
   readMessages<Command>(commands, (command) => obey(runtime, command));
+  setInterval(() => {
+    emit({ type: "heartbeat" });
+    if (checksMemory) checkMemory();
+  }, HEARTBEAT_MS);
   emit({ type: "ready", description });
 } catch (error) {
   emitCrash(error);

@@ -80,7 +80,7 @@ export class Isolation {
     );
   }
 
-  /** A process is reused only for the same kind, because a task can leave code behind that crashes it. */
+  /** A process is reused only for the same kind, because a task can also damage state that is not tracked, such as native memory. */
   #assign(): void {
     let idle = this.#processes.active("isolated").filter(({ load, capacity }) => load === 0 && capacity > 0);
     for (const [key, { start }] of this.#waiting) {

@@ -11,6 +11,9 @@ import type { Incident } from "../sentry.js";
 /** The file descriptors of a handler process. */
 export const FD = { commands: 3, events: 4, lifeline: 5 };
 
+/** The interval at which a handler process reports that its event loop is not blocked. */
+export const HEARTBEAT_MS = 1000;
+
 export type Command =
   | { type: "start"; starts: Start[] }
   | { type: "abort"; key: string; reason: StopReason }
@@ -20,8 +23,11 @@ export type Command =
 /** A message to the watchdog: a new deadline on the lease clock, or a probe. */
 export type WatchdogCommand = number | null | Probe;
 
-/** A request to a blocked main thread: to identify the running code (`blocked`), or to start no more attempts (`closed`). */
-export type Probe = "identify" | "close";
+/**
+ * The watchdog responds to each probe with a `Snapshot`. `identify` also makes the main thread report its stack (`blocked`), and
+ * `close` prevents it from starting more attempts.
+ */
+export type Probe = "sample" | "identify" | "close";
 
 /** The name of the registered symbol under which the main thread provides the function that responds to a probe. */
 export const PROBE = "taskd-worker.probe";
@@ -31,7 +37,8 @@ export type Event =
   | { type: "crash"; message: string; details: string }
   | { type: "retire"; reason: string }
   | { type: "blocked"; key: string | undefined; stack: string }
-  | { type: "closed" }
+  | { type: "heartbeat" }
+  | { type: "clean" }
   | { type: "aborted"; key: string }
   | { type: "log"; key: string; text: string }
   | { type: "started"; key: string }

@@ -87,17 +87,17 @@ export class Pool {
   /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
   run(key: string, start: Start): boolean {
     const { concurrency } = this.#options;
-    start.isolate ??= this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start);
+    if (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)) start.isolate ??= true;
+    let best: HandlerProcess | undefined;
+    for (const { process, role } of this.#processes.members) {
+      if (role !== "shared" || (start.isolate && !process.isClean)) continue;
+      if (process.capacity > 0 && process.load < (best?.load ?? concurrency)) best = process;
+    }
     // With a concurrency of 1, every attempt already runs alone.
-    if (start.isolate && (concurrency > 1 || this.#failures.needsNewProcess(start))) {
+    if (start.isolate && (concurrency > 1 || !best || this.#failures.needsNewProcess(start))) {
       this.#isolation.add(key, start);
       this.#reconcile();
       return true;
-    }
-    let best: HandlerProcess | undefined;
-    for (const { process, role } of this.#processes.members) {
-      if (role === "shared" && process.capacity > 0 && process.load < (best?.load ?? concurrency))
-        best = process;
     }
     best?.start(key, start);
     if (best?.isRetired) this.#reconcile();

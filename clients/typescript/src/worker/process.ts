@@ -16,17 +16,26 @@ import {
 import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
 import { startTimer } from "../time.js";
+import { type Snapshot, ticketOf } from "./activity.js";
 import { type Attempt, endOf, isTimeout } from "./attempt.js";
 import { log } from "./log.js";
-import { type Command, type Event, FD, readMessages, type WatchdogCommand } from "./messages.js";
+import {
+  type Command,
+  type Event,
+  FD,
+  HEARTBEAT_MS,
+  readMessages,
+  type WatchdogCommand,
+} from "./messages.js";
 import { hasSubprocesses } from "./subprocesses.js";
 import { killGroup, leaseClockMs } from "./system.js";
 
 const SUBPROCESS_CHECK_MS = 100;
 /** An event loop that has not processed an abort after this time counts as blocked. */
 const BLOCKED_MS = 250;
-/** A process is replaced if it starts none of its waiting attempts between two checks. */
-const STALL_CHECK_MS = 5000;
+/** The numbers of missed heartbeats after which a process loses its waiting attempts, and its running ones. */
+const MISSED_TO_CLOSE = 5;
+const MISSED_TO_KILL = 30;
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -54,8 +63,8 @@ export interface ProcessListener {
   report(key: string, report: Report): void;
   /** No code of the attempt is running any more. */
   end(key: string, end: End, start: Start): void;
-  /** The process has stopped accepting attempts. */
-  pause(): void;
+  /** The process has stopped or resumed accepting attempts. */
+  change(): void;
   exit(exit: Exit): void;
 }
 
@@ -74,8 +83,14 @@ export class HandlerProcess {
   /** The number of attempts that were ever assigned, and of those that started. */
   #assigned = 0;
   #started = 0;
-  /** The value of `#started` at the last check, if attempts were waiting to start. */
-  #stalledAt: number | undefined;
+  /** The number of attempts that are known to have left nothing running. */
+  #clean = 0;
+  /** True from the start of an isolated attempt until the process has found no leftovers. */
+  #isReserved = false;
+  /** Counted instead of timed, so that a suspension of the whole worker does not look like a blocked loop. */
+  #missedHeartbeats = 0;
+  /** Set once the watchdog has closed the process. */
+  #lastTicket: number | undefined;
   #isBlocked = false;
   #isRetired = false;
   #lastKind: string | undefined;
@@ -103,8 +118,10 @@ export class HandlerProcess {
     for (const fd of Object.values(FD)) this.#pipe(fd)?.on("error", () => undefined);
     const events = this.#pipe(FD.events);
     if (events) readMessages<Event>(events, (event) => this.#receive(event));
+    const lifeline = this.#pipe(FD.lifeline);
+    if (lifeline) readMessages<Snapshot>(lifeline, (snapshot) => this.#onSnapshot(snapshot));
     child.on("error", ({ message }) => (this.#crash = { message, details: "" }));
-    const stallTimer = setInterval(() => this.#checkStall(), STALL_CHECK_MS);
+    const stallTimer = setInterval(() => this.#checkStall(), HEARTBEAT_MS);
     child.on("close", () => clearInterval(stallTimer));
     child.on("exit", () => {
       this.#state = "ending";
@@ -129,6 +146,11 @@ export class HandlerProcess {
     return this.#isRetired;
   }
 
+  /** True if no earlier attempt can have left anything running. */
+  get isClean(): boolean {
+    return this.#clean === this.#started;
+  }
+
   /** The kind of the latest attempt, if there was one. */
   get lastKind(): string | undefined {
     return this.#lastKind;
@@ -136,7 +158,7 @@ export class HandlerProcess {
 
   /** The number of further attempts that the process accepts. It is 0 while one is being stopped, which may require a kill. */
   get capacity(): number {
-    return this.#state === "ready" && this.#stopping === 0 && !this.#isRetired
+    return this.#state === "ready" && this.#stopping === 0 && !this.#isRetired && !this.#isReserved
       ? this.#tasksMax - this.#assigned
       : 0;
   }
@@ -169,7 +191,7 @@ export class HandlerProcess {
       // If the loop is known to be blocked, the process may be killed before another delay has passed.
       if (this.#isBlocked) this.#probe(attempt);
       else attempt.timers.probe = startTimer(BLOCKED_MS, () => this.#probe(attempt));
-      this.#listener.pause();
+      this.#listener.change();
     }
     // A shutdown has its own deadline, so it also shortens a grace period that has already begun.
     const isWorkerStopping = reason === "released" || reason === "lost";
@@ -235,18 +257,50 @@ export class HandlerProcess {
     this.#sendToWatchdog("identify");
   }
 
-  /** Takes back the attempts that cannot start because the event loop is blocked. Running attempts continue. */
   #checkStall(): void {
-    const isStalled = this.#stalledAt === this.#started;
-    this.#stalledAt = this.load > this.#running() ? this.#started : undefined;
-    if (isStalled && this.#stalledAt !== undefined) this.#sendToWatchdog("close");
+    if (this.#state !== "ready" || ++this.#missedHeartbeats <= MISSED_TO_CLOSE) return;
+    if (this.load > this.#running() || (this.#isReserved && this.load === 0)) {
+      this.#replace("its event loop is blocked");
+      this.#sendToWatchdog("close");
+    } else if (this.#missedHeartbeats > MISSED_TO_KILL) {
+      this.#sendToWatchdog("sample");
+    }
+  }
+
+  #onSnapshot({ running, last }: Snapshot): void {
+    if (this.#state !== "ready") return;
+    this.#lastTicket ??= last;
+    // If a `started` event is still in the other pipe, the next probe takes back the waiting attempts.
+    const isClosed = this.#lastTicket === ticketOf(this.#started);
+    for (const [key, attempt] of this.#attempts) {
+      const { ticket, blocked, start } = attempt;
+      if (ticket === undefined && isClosed) this.#end(key, attempt, { outcome: "declined" });
+      if (blocked && blocked.stack === undefined && running !== 0 && !start.isolate)
+        blocked.by = ticket === running ? "itself" : "other";
+    }
+    if (this.#missedHeartbeats > MISSED_TO_KILL) this.#releaseNeighbors(running);
+  }
+
+  /** Kills the process if the code that blocks its event loop delays another running attempt. */
+  #releaseNeighbors(blocker: number): void {
+    // A stopped attempt has its own kill deadline.
+    if (this.#started === 1 || this.#stopping > 0) return;
+    const running = [...this.#attempts.values()].filter(({ ticket }) => ticket !== undefined);
+    if (running.every(({ ticket }) => ticket === blocker)) return;
+    // Only `false` shows that the task may run again. A 0.3 node omits the field.
+    if (running.some(({ start }) => start.isolate !== false)) return;
+    const kind = running.find(({ ticket }) => ticket === blocker)?.start.kind;
+    const cause = `${kind ? `a task of the kind ${kind}` : "background code"} blocked the event loop`;
+    const message = `the handler process was killed because ${cause}`;
+    this.kill({ outcome: "released", isolate: true, error: { message } });
+    log("warning", `killed handler process ${this.#child.pid}: ${cause}`);
   }
 
   #replace(reason: string): void {
     if (this.#isRetired) return;
     log("info", `replacing handler process ${this.#child.pid}: ${reason}`);
     this.retire();
-    this.#listener.pause();
+    this.#listener.change();
   }
 
   #running(): number {
@@ -286,12 +340,15 @@ export class HandlerProcess {
       return;
     }
     if (event.type === "retire") return this.#replace(event.reason);
-    if (event.type === "closed") {
-      this.#replace("its event loop is blocked");
-      for (const [key, attempt] of this.#attempts)
-        if (attempt.startedMs === undefined) this.#end(key, attempt, { outcome: "declined" });
-      return;
+    if (event.type === "clean") {
+      this.#clean++;
+      this.#isReserved = false;
+      return this.#listener.change();
     }
+    // A series of synchronous handlers delays the heartbeat, but makes progress.
+    if (event.type === "heartbeat" || event.type === "started" || event.type === "end")
+      this.#missedHeartbeats = 0;
+    if (event.type === "heartbeat") return;
     if (event.type === "blocked") {
       for (const [key, attempt] of this.#attempts) {
         // The first response counts.
@@ -324,7 +381,8 @@ export class HandlerProcess {
     const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
     if (event.type === "started") {
       attempt.startedMs = Date.now();
-      this.#started++;
+      attempt.ticket = ticketOf(++this.#started);
+      if (attempt.start.isolate) this.#isReserved = true;
       if (runMs !== undefined) attempt.timers.run = startTimer(runMs, () => this.stop(key, "timed_out"));
     } else {
       attempt.checkpoint = event.report.checkpoint ?? attempt.checkpoint;

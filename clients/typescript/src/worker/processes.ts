@@ -11,6 +11,9 @@ const RESTART_MS_MAX = 5000;
 const EXTRA_PROCESSES_MAX = 16;
 /** An isolated process exits after this time without work. */
 const IDLE_MS = 30_000;
+/** A lock can also be held briefly, so an error about one must recur to show that the app cannot run twice. */
+const LOCK_ERROR = /(\b|_)E?LOCK(ED|FILE)?\b/i;
+const LOCK_RETRIES = 2;
 
 export interface PoolOptions extends ProcessOptions {
   processes: number;
@@ -28,10 +31,7 @@ interface Member {
   isExiting: boolean;
 }
 
-interface Listener extends Pick<ProcessListener, "report" | "end"> {
-  /** A process has become available or unavailable. */
-  change(): void;
-}
+type Listener = Pick<ProcessListener, "report" | "end" | "change">;
 
 export class Processes {
   /** The deadline for the watchdogs of new processes. */
@@ -133,7 +133,7 @@ export class Processes {
         this.#listener.end(key, end, start);
         if (role === "isolated" || process.isRetired || !hasSettled) this.#listener.change();
       },
-      pause: this.#listener.change,
+      change: this.#listener.change,
       exit: ({ intended, reason, details }) => {
         this.#members = this.#members.filter((other) => other !== member);
         // The stack trace starts with the reason.
@@ -153,8 +153,13 @@ export class Processes {
   #onFailure({ process, role }: Member, problem: string, isLoaded: boolean): void {
     log("error", problem);
     const isUnused = process.lastKind === undefined;
-    if (isUnused && problem.includes("EADDRINUSE") && this.#options.processes === 1 && this.#extrasMax > 0) {
-      log("warning", "the app listens on a fixed port, so its processes will run one after another");
+    const isExclusive =
+      problem.includes("EADDRINUSE") ||
+      (LOCK_ERROR.test(problem) &&
+        this.#restarts[role].failures >= LOCK_RETRIES &&
+        this.#members.some((other) => !other.process.isStarting));
+    if (isUnused && isExclusive && this.#options.processes === 1 && this.#extrasMax > 0) {
+      log("warning", "the app holds a fixed port or a lock, so its processes will run one after another");
       this.#extrasMax = 0;
       return;
     }

@@ -1,60 +1,74 @@
-// Finds the worker threads that may still be working for a stopped attempt.
+// Finds the worker threads that may still be working for an attempt.
 //
 // The work of a thread cannot be observed, and a pool can dispatch it from any context. However, a pool must keep the process alive
-// while it has work, by referencing a thread or a port. Idle pools, loaders and log transports do not.
+// while it has work, by referencing a thread or a port. Idle pools, loaders and log transports do not. Threads that a preloaded
+// module has created are found through their ports, or when they are used.
 
-import { setTimeout as sleep } from "node:timers/promises";
-import { Worker } from "node:worker_threads";
+import { MessagePort, Worker } from "node:worker_threads";
 
-import type { Start } from "../protocol.js";
-
-const CHECK_MS = 20;
+import { currentWork, type Work } from "./work.js";
 
 export class Threads {
-  /** Returns the attempt that the calling code belongs to. */
-  current: () => Start | undefined = () => undefined;
-  /** The running threads, each with the attempts that created it or sent it a message. */
-  readonly #users = new Map<Worker, WeakSet<Start>>();
+  /** The running threads and the busy ports, each with the attempts that created it or sent it a message. */
+  readonly #users = new Map<Worker | MessagePort, WeakSet<Work>>();
   readonly #unreferenced = new WeakSet<Worker>();
 
   constructor() {
-    process.on("worker", (thread) => this.#use(thread));
-    observe("postMessage", (thread) => this.#use(thread));
+    process.on("worker", (thread) => this.#useThread(thread, currentWork()));
+    observe(Worker.prototype, "postMessage", (thread) => this.#useThread(thread, currentWork()));
     // A Worker has no `hasRef`.
-    observe("ref", (thread) => this.#unreferenced.delete(thread));
-    observe("unref", (thread) => this.#unreferenced.add(thread));
+    observe(Worker.prototype, "ref", (thread) => {
+      this.#unreferenced.delete(thread);
+      this.#useThread(thread);
+    });
+    observe(Worker.prototype, "unref", (thread) => this.#unreferenced.add(thread));
+    observe(MessagePort.prototype, "postMessage", (port) => {
+      // Node.js uses ports without listeners to clone values.
+      if (port.listenerCount("message") > 0) this.#use(port, "close", currentWork());
+    });
+    observe(MessagePort.prototype, "unref", (port) => {
+      if (this.#users.has(port)) this.#users.set(port, new WeakSet());
+    });
   }
 
-  /** Resolves when no thread can be working for the attempt. The supervisor kills the process if this exceeds the grace period. */
-  async stopped(start: Start): Promise<void> {
-    // The `worker` event of a thread that was just created is still pending.
-    await sleep(0);
-    while (this.#mayWorkFor(start)) await sleep(CHECK_MS);
+  mayRun(work: Work): boolean {
+    for (const [target, users] of this.#users)
+      if (users.has(work) || (target instanceof Worker && !this.#unreferenced.has(target))) return true;
+    return process.getActiveResourcesInfo().includes("MessagePort");
   }
 
-  #mayWorkFor(start: Start): boolean {
-    for (const [thread, users] of this.#users)
-      if (users.has(start) || !this.#unreferenced.has(thread)) return true;
-    return this.#users.size > 0 && process.getActiveResourcesInfo().includes("MessagePort");
+  #useThread(thread: Worker, work?: Work): void {
+    const hasExited = thread.threadId === -1;
+    // With a loader such as tsx, every `import()` sends a message to an internal thread.
+    if (!hasExited && thread.constructor.name !== "InternalWorker") this.#use(thread, "exit", work);
   }
 
-  #use(thread: Worker): void {
-    // The thread has exited.
-    if (thread.threadId === -1) return;
-    if (!this.#users.has(thread))
-      this.#users.set(
-        thread.once("exit", () => this.#users.delete(thread)),
-        new WeakSet(),
-      );
-    const start = this.current();
-    if (start) this.#users.get(thread)?.add(start);
+  #use(target: Worker | MessagePort, lastEvent: string, work: Work | undefined): void {
+    if (!this.#users.has(target)) {
+      this.#users.set(target, new WeakSet());
+      target.once(lastEvent, () => this.#users.delete(target));
+    }
+    if (work) this.#users.get(target)?.add(work);
   }
 }
 
-function observe(method: "postMessage" | "ref" | "unref", observer: (thread: Worker) => void): void {
-  const original = Worker.prototype[method];
-  Worker.prototype[method] = function (this: Worker, ...args: unknown[]) {
-    observer(this);
-    return Reflect.apply(original, this, args);
-  };
+/** True during an observed call. The methods of a thread call those of its port, which must not count separately. */
+let isObserving = false;
+
+function observe<T extends Worker | MessagePort>(
+  prototype: T,
+  method: "postMessage" | "ref" | "unref",
+  observer: (target: T) => void,
+): void {
+  const original = prototype[method];
+  Reflect.set(prototype, method, function (this: T, ...args: unknown[]): unknown {
+    if (isObserving) return Reflect.apply(original, this, args);
+    isObserving = true;
+    try {
+      observer(this);
+      return Reflect.apply(original, this, args);
+    } finally {
+      isObserving = false;
+    }
+  });
 }

@@ -2,11 +2,13 @@
 // supervisor dies, or if the supervisor is frozen and does not enforce the lease itself.
 
 import { Socket } from "node:net";
-import { parentPort } from "node:worker_threads";
+import { parentPort, workerData } from "node:worker_threads";
 
-import { FD, PROBE, type Probe, readMessages, type WatchdogCommand } from "./messages.js";
+import { Activity, type Snapshot } from "./activity.js";
+import { FD, PROBE, readMessages, type WatchdogCommand } from "./messages.js";
 import { killGroup, LEASE_CHECK_MS, leaseClockMs } from "./system.js";
 
+const activity = new Activity(workerData as SharedArrayBuffer);
 let timer: NodeJS.Timeout | undefined;
 
 function die(): void {
@@ -23,19 +25,21 @@ function enforce(deadline: number | null): void {
 }
 
 /** Interrupts the JavaScript code that blocks the main thread. The session opens no port. */
-async function probe(request: Probe): Promise<void> {
+async function identify(): Promise<void> {
   const session = new (await import("node:inspector")).Session();
   session.connectToMainThread();
-  session.post("Runtime.evaluate", { expression: `globalThis[Symbol.for("${PROBE}")]("${request}")` }, () =>
+  session.post("Runtime.evaluate", { expression: `globalThis[Symbol.for("${PROBE}")]()` }, () =>
     session.disconnect(),
   );
 }
 
-const lifeline = new Socket({ fd: FD.lifeline, readable: true, writable: false });
+const lifeline = new Socket({ fd: FD.lifeline, readable: true, writable: true });
 lifeline.on("error", die).on("close", die);
 readMessages<WatchdogCommand>(lifeline, (command) => {
+  if (typeof command !== "string") return enforce(command);
+  const last = command === "close" ? activity.close() : undefined;
+  lifeline.write(`${JSON.stringify({ running: activity.running, last } satisfies Snapshot)}\n`);
   // Node.js can be built without the inspector. The supervisor does not depend on a response.
-  if (typeof command === "string") probe(command).catch(() => undefined);
-  else enforce(command);
+  if (command === "identify") identify().catch(() => undefined);
 });
 parentPort?.postMessage("ready");
