@@ -126,6 +126,8 @@ def measure_pool(setup: Setup, options: argparse.Namespace) -> dict[str, float]:
         samples = []
         while not select.select([client.child.stdout], [], [], MEMORY_INTERVAL_S)[0]:
             samples.append(pss_mib(workers))
+            if not samples[-1]:
+                sys.exit(f"the worker of {setup.name} exited:\n{client.output()[-4000:]}")
         peak = max([*samples, pss_mib(workers)], key=sum)
         figures = json.loads(read_line(setup, client))
         if len(peak) <= POOL_PROCESSES:

@@ -43,7 +43,7 @@ def pool_setups() -> list[Setup]:
     return [
         Setup("taskd", "process pool", [f"{TASKD} --pool process --concurrency {POOL_PROCESSES}"]),
         Setup("Celery", "prefork", [prefork]),
-        Setup("Celery", "tuned prefork", [f"{prefork} -O fast"]),
+        Setup("Celery", "tuned prefork", [prefork]),
     ]
 
 
