@@ -174,6 +174,14 @@ def explicitly(function: Callable[..., Any]) -> Callable[..., Any]:
     return functools.wraps(function)(lambda day, count: function(1, day, count))
 
 
+def through_helper(function: Callable[..., Any]) -> Callable[..., Any]:
+    return functools.wraps(function)(lambda *args, **kwargs: functools.partial(function, *args, **kwargs)())
+
+
+def obscurely(function: Callable[..., Any]) -> Callable[..., Any]:
+    return functools.wraps(function)(lambda *args, **kwargs: function(*(1, *args), **kwargs))
+
+
 def leading(session, day: date, count: int = 1) -> str:
     return repr((day, count))
 
@@ -184,9 +192,15 @@ def trailing(day: date, count: int, session: Session) -> str:
 
 @pytest.mark.parametrize(
     ("function", "injected"),
-    [(with_session(leading), ["session"]), (explicitly(leading), []), (by_keyword(trailing), [])],
+    [
+        (obscurely(leading), ["session"]),
+        (explicitly(leading), None),
+        (by_keyword(trailing), None),
+        (with_session(leading), None),
+        (through_helper(with_session(leading)), None),
+    ],
 )
-def test_types_and_templates_skip_injected_parameters(function: Any, injected: list[str]) -> None:
+def test_types_and_templates_skip_injected_parameters(function: Any, injected: list[str] | None) -> None:
     app = App("a", typed=True)
     task = app.task(injected=injected, fair="{day}/{count}")(function)
     for args, kwargs in [((DAY, 2), {}), ((DAY,), {"count": 2}), ((), {"day": DAY, "count": 2})]:
@@ -199,6 +213,17 @@ def test_types_and_templates_skip_injected_parameters(function: Any, injected: l
 def test_hidden_parameters_accept_json_but_are_not_guessed(typed: bool) -> None:
     app = App("a", typed=typed)
     with app.testing():
-        assert app.task(with_session(leading)).submit("today").result() == "('today', 1)"
+        assert app.task(obscurely(leading)).submit("today").result() == "('today', 1)"
         with pytest.raises(TypeError, match="injected="):
-            app.task(lock="{count}")(with_session(leading)).submit("today")
+            app.task(lock="{count}")(obscurely(leading)).submit("today")
+
+
+def test_an_ambiguous_call_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    typed = App("a", typed=True)
+    with pytest.raises(TypeError, match=r"whether a decorator of a\.leading supplies 'session'"):
+        typed.task(obscurely(leading)).step("2030-01-02", 2)
+    with typed.testing():
+        cached = typed.task(name="cached", injected=[])(functools.cache(leading))
+        assert cached.submit(1, DAY).result() == repr((DAY, 1))
+    App("b").task(lock="{day}")(obscurely(leading)).step("today", 2)
+    assert "whether a decorator of b.leading supplies" in caplog.text

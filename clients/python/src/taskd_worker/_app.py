@@ -103,7 +103,7 @@ class App:
         name: str | None = None,
         queue: str = "default",
         retry_on: RetryOn | None = None,
-        injected: Collection[str] = (),
+        injected: Collection[str] | None = None,
         **options: Unpack[Options],
     ) -> _Decorator: ...
     def task(
@@ -114,7 +114,7 @@ class App:
         name: str | None = None,
         queue: str = "default",
         retry_on: RetryOn | None = None,
-        injected: Collection[str] = (),
+        injected: Collection[str] | None = None,
         **options: Any,
     ) -> Any:
         """Defines a task of kind `APP.NAME`. `name` defaults to the name of the function.

@@ -11,6 +11,7 @@ from inspect import Parameter
 from typing import Any, NamedTuple
 
 from . import _json, _results
+from ._decorators import inserted_arguments
 from ._log import warn_once
 from ._typed import Codec
 
@@ -28,6 +29,8 @@ class _Binding(NamedTuple):
 
     positional: Sequence[str | None]
     keywords: Mapping[str, str | None]
+    is_guess: bool = False
+    """True if the call would also be valid with a first argument from a decorator."""
 
 
 class Signature:
@@ -41,7 +44,7 @@ class Signature:
         name: str,
         function: Callable[..., Any],
         typed: bool,
-        injected: Collection[str] = (),
+        injected: Collection[str] | None = None,
         *,
         takes_context: bool = False,
     ) -> None:
@@ -50,13 +53,13 @@ class Signature:
         self._typed = typed
         declared = parameters_of(function)
         injected = [injected] if isinstance(injected, str) else injected
-        if unknown := set(injected) - declared.parameters.keys():
+        if unknown := set(injected or ()) - declared.parameters.keys():
             raise ValueError(f"invalid injected {min(unknown)!r}: {name} has no such parameter")
-        self._supplied = {*injected, *(["context"] if takes_context else [])}
+        self._supplied = {*(injected or ()), *(["context"] if takes_context else [])}
         self._declared = _without(declared, self._supplied)
         self._parameters = self._declared.parameters
         # `functools.wraps` reports the parameters of the inner function, which the wrapper may not have.
-        self._is_uncertain = hasattr(function, "__wrapped__") and not injected
+        self._is_uncertain = hasattr(function, "__wrapped__") and injected is None
         self._bind = functools.lru_cache(_BINDINGS_MAX)(self._match)
         # Annotations are resolved on first use, because they can refer to later definitions.
         self._codecs = functools.cache(self._resolve)
@@ -69,7 +72,7 @@ class Signature:
         try:
             return self._convert(self._encode, args, kwargs, piped)
         except TypeError as error:
-            if self._typed and self._is_uncertain:
+            if self._typed and self._is_uncertain and "injected=" not in str(error):
                 raise TypeError(f"{error} ({_INJECTED_HINT})") from None
             raise
 
@@ -82,7 +85,10 @@ class Signature:
         """Returns the encoded arguments or defaults of `names`, except for a piped one."""
         if not names:
             return {}
-        positional, keywords = self._bind(len(args) + piped, *kwargs)
+        positional, keywords, is_guess = self._bind(len(args) + piped, *kwargs)
+        if is_guess:
+            # Version 0.3 accepted such calls, and most decorators insert nothing.
+            warn_once(self._ambiguity())
         given = dict(zip(positional[piped:], args, strict=True))
         given.update((keywords[keyword], value) for keyword, value in kwargs.items())
         selected = {}
@@ -117,7 +123,9 @@ class Signature:
         kwargs: Mapping[str, Any],
         piped: bool,
     ) -> Arguments:
-        positional, keywords = self._bind(len(args) + piped, *kwargs)
+        positional, keywords, is_guess = self._bind(len(args) + piped, *kwargs)
+        if is_guess and self._typed:
+            raise TypeError(self._ambiguity())
         return (
             list(map(convert, positional[piped:], args)),
             {keyword: convert(keywords[keyword], value) for keyword, value in kwargs.items()},
@@ -175,8 +183,28 @@ class Signature:
             except TypeError as error:
                 problem = str(error)
             else:
-                return self._binding(candidate, count, keywords)
+                is_declared = all(self._parameters.get(n) is p for n, p in candidate.parameters.items())
+                is_guess = is_declared and self._could_shift(count, keywords)
+                return self._binding(candidate, count, keywords)._replace(is_guess=is_guess)
         raise TypeError(f"invalid arguments for {self._name}: {problem}")
+
+    def _could_shift(self, count: int, keywords: Sequence[str]) -> bool:
+        if count and self.names and self._is_uncertain and self._inserted is None:
+            with suppress(TypeError):
+                for length in (count, count + 1):
+                    self._declared.bind(*range(length), **dict.fromkeys(keywords))
+                return True
+        return False
+
+    def _ambiguity(self) -> str:
+        return (
+            f"cannot determine whether a decorator of {self._name} supplies {self.names[0]!r}: "
+            "pass the arguments by keyword, or list the supplied ones in injected=[...], which can be empty"
+        )
+
+    @functools.cached_property
+    def _inserted(self) -> int | None:
+        return inserted_arguments(self._function)
 
     def _candidates(self) -> Iterator[inspect.Signature]:
         """Yields the signatures that a direct call may have, starting with the most likely one."""
@@ -188,9 +216,15 @@ class Signature:
             wrapper = _without(parameters_of(self._function, follow_wrapped=False), self._supplied)
         if wrapper.parameters.keys() <= set(self.names):
             yield wrapper
+        leading = [p.name for p in self._parameters.values() if p.kind < p.VAR_POSITIONAL]
+        visible = _without(self._declared, leading[: self._inserted]) if self._inserted else self._declared
         # A parameter whose type has no JSON form, such as a database session, cannot be submitted.
-        yield _without(self._declared, [name for name in self.names if isinstance(self._codecs(name), str)])
-        yield self._declared
+        opaque = [name for name in self.names if isinstance(self._codecs(name), str)]
+        if self._inserted is not None:
+            yield visible
+        if opaque:
+            yield _without(visible, opaque)
+        yield visible
         yield wrapper
 
     def _binding(self, candidate: inspect.Signature, count: int, keywords: Sequence[str]) -> _Binding:

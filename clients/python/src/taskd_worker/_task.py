@@ -37,7 +37,7 @@ class Task(Handler, Generic[P, R]):
         options: Mapping[str, Any],
         queue: str,
         retry: RetryPolicy,
-        injected: Collection[str],
+        injected: Collection[str] | None,
     ) -> None:
         functools.update_wrapper(self, function, updated=())
         self.kind = kind

@@ -24,7 +24,7 @@ _DJANGO_OPTIONS = {"priority": "priority", "at": "run_after"}
 class Definition:
     options: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     retry: RetryPolicy = RETRY_ALL
-    injected: Collection[str] = ()
+    injected: Collection[str] | None = None
     on_failure: Callable[[Failure], object] | None = None
 
 
@@ -43,7 +43,7 @@ _definitions: dict[str, Definition] = {}
 def options(
     *,
     retry_on: RetryOn | None = None,
-    injected: Collection[str] = (),
+    injected: Collection[str] | None = None,
     on_failure: Callable[[Failure], object] | None = None,
     **options: Unpack[Options],
 ) -> Callable[[T], T]:
