@@ -3,8 +3,10 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+import hazards
 import pytest
 from processes import Dev
+from sites import Site
 from taskd_worker import App
 
 
@@ -31,3 +33,11 @@ def app(dev: Dev, monkeypatch: pytest.MonkeyPatch) -> App:
 
     monkeypatch.setenv("TASKD_URL", dev.url)
     return shop.app
+
+
+@pytest.fixture
+def site(dev: Dev, tmp_path: Path) -> Iterator[Site]:
+    yield Site(dev, tmp_path)
+    # After a failure, a blocked task would occupy the workers of later tests.
+    for task in dev.get("/v1/tasks?kind=hazards.hold")["tasks"]:
+        hazards.app.handle(task["id"]).cancel()

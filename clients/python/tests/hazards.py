@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import logging.config
+import multiprocessing
 import os
 import resource
 import signal
@@ -150,3 +151,16 @@ async def leave(what: str) -> int:
 def delegate(gate: str) -> None:
     threading.Thread(target=wait_for, args=(gate,)).start()
     note(context().id, os.getpid())
+
+
+@app.task
+def use_multiprocessing() -> list[int | None]:
+    forking, codes = multiprocessing.get_context("fork"), []
+    for _ in range(3):
+        child = forking.Process(target=time.sleep, args=(600,))
+        child.start()
+        child.terminate()
+        child.join(20)
+        codes.append(child.exitcode)
+    with forking.Pool(1) as pool:
+        return codes + pool.map(abs, [-1])

@@ -4,6 +4,7 @@ import json
 import logging.handlers
 import os
 import queue
+import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -34,6 +35,8 @@ web.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{os.getcwd()}/flask.db"
 db = flask_sqlalchemy.SQLAlchemy(web)
 web.app_context().push()
 flask.g.currency = "EUR"
+flask.g.client = client = threading.Event()
+flask.g.ledger = sqlite3.connect(":memory:")
 sqlalchemy.event.listen(db.engine, "connect", lambda _, record: record.info.update(pid=os.getpid()))
 db.session.connection()
 db.engine.connect().close()
@@ -50,6 +53,12 @@ logging.handlers.QueueListener(records, logging.FileHandler("queued")).start()
 logging.getLogger("queued").addHandler(logging.handlers.QueueHandler(records))
 
 
+@web.teardown_appcontext
+def close(_: object) -> None:
+    flask.g.pop("ledger", None)
+    flask.g.pop("client", threading.Event()).set()
+
+
 @app.task
 def visit(name: str, other: str) -> dict[str, Any]:
     db.session.info.setdefault("visits", []).append(name)
@@ -58,6 +67,7 @@ def visit(name: str, other: str) -> dict[str, Any]:
     wait_for(other)
     executor.submit(logging.getLogger("queued").warning, name).result()
     assert flask.g.currency == "EUR"
+    assert (flask.g.client, client.is_set(), "ledger" in flask.g) == (client, False, False)
     assert db.session.connection().info["pid"] == os.getpid()
     assert not connection.cursor().execute("select * from sqlite_temp_master").fetchall()
     return {"session": db.session.info["visits"], "cache": caches["default"].threads}

@@ -59,6 +59,13 @@ def test_a_result_has_its_arguments_and_times(app: App, worker: Worker) -> None:
         tasks.describe.get_result(id)
 
 
+def test_a_result_without_a_json_form_raises_when_it_is_read(app: App, worker: Worker) -> None:
+    result = finished(tasks.opaque.enqueue())
+    assert result.status == "SUCCESSFUL"
+    with pytest.raises(ValueError, match=r"succeeded, but .* was not stored"):
+        _ = result.return_value
+
+
 def test_a_failure_has_its_error_and_attempts(app: App, worker: Worker) -> None:
     result = finished(tasks.send.enqueue(""))
     assert (result.status, result.attempts, result.errors[0].exception_class) == ("FAILED", 2, ValueError)
@@ -161,7 +168,9 @@ def test_other_backends_ignore_the_options(tmp_path: Path, monkeypatch: pytest.M
         assert using(tasks.send, retries=3).enqueue("ada").return_value["to"] == "ada"
 
 
-@pytest.mark.parametrize("task", [tasks.app_inherits_connection, tasks.async_inherits_connection])
+@pytest.mark.parametrize(
+    "task", [tasks.app_inherits_connection, tasks.async_inherits_connection, tasks.threads_inherit_connection]
+)
 def test_connections_are_closed_between_tasks_of_an_app(app: App, worker: Worker, task: Any) -> None:
     assert [task.submit().result(30) for _ in range(2)] == [False, False]
 

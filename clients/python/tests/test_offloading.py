@@ -2,11 +2,14 @@
 
 import asyncio
 import queue
+import runpy
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from multiprocessing.pool import ThreadPool
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -15,7 +18,7 @@ import anyio.to_thread
 import pytest
 from asgiref.sync import sync_to_async
 from processes import until
-from taskd_worker._worker import offloading
+from taskd_worker._worker import offloading, stacks
 from taskd_worker._worker.work import Hold, Work, owner
 
 
@@ -27,6 +30,7 @@ def tracking(monkeypatch: pytest.MonkeyPatch) -> None:
         (Future, "__init__"),
         (queue.Queue, "get"),
         (queue.Queue, "put"),
+        (subprocess.Popen, "__init__"),
     ]:
         monkeypatch.setattr(target, name, getattr(target, name))
     offloading.install()
@@ -63,12 +67,12 @@ WAYS = {
     "futures": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(job)),
     "nested": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
     "custom": (Hold.ALWAYS, lambda pools, job: pools.custom.submit(job)),
-    "queue": (Hold.IF_STOPPED, lambda pools, job: pools.custom.jobs.put((Mock(), job))),
+    "queue": (Hold.IF_FAILED, lambda pools, job: pools.custom.jobs.put((Mock(), job))),
     "apply": (Hold.ALWAYS, lambda pools, job: pools.threads.apply_async(job)),
     "map": (Hold.ALWAYS, lambda pools, job: pools.threads.map_async(job, [1])),
     "imap": (Hold.ALWAYS, lambda pools, job: pools.threads.imap(job, [1])),
-    "thread": (Hold.LIMITED, lambda _, job: threading.Thread(target=job).start()),
-    "daemon": (Hold.IF_STOPPED, lambda _, job: threading.Thread(target=job, daemon=True).start()),
+    "thread": (Hold.ALWAYS, lambda _, job: threading.Thread(target=job).start()),
+    "daemon": (Hold.LEFTOVER, lambda _, job: threading.Thread(target=job, daemon=True).start()),
 }
 
 
@@ -112,7 +116,47 @@ def test_an_idle_consumer_does_not_hold_a_handler_that_has_returned() -> None:
     try:
         threading.Thread(target=consumer.serve).start()
         work.has_returned = True
-        until(lambda: work.hold() is Hold.IF_STOPPED, "the idle consumer")
+        until(lambda: work.hold() is Hold.LEFTOVER, "the idle consumer")
     finally:
         owner.reset(token)
         consumer.jobs.put(None)
+
+
+def test_a_consumer_that_polls_holds_only_until_its_queue_is_drained() -> None:
+    work, stop = Work(SimpleNamespace(id="a", attempt=1)), threading.Event()
+    jobs: queue.Queue[threading.Event] = queue.Queue()
+    first, second = threading.Event(), threading.Event()
+
+    def poll() -> None:
+        while not stop.wait(0.02):
+            with suppress(queue.Empty):
+                jobs.get_nowait().wait(60)
+
+    threading.Thread(target=poll).start()
+    try:
+        first.set()
+        jobs.put(first)
+        until(jobs.empty, "the consumer")
+        offloading._run_for(work, jobs.put, second)
+        assert work.hold() is Hold.IF_FAILED
+        second.set()
+        until(lambda: not work.hold(), "the end of the item")
+    finally:
+        stop.set()
+
+
+@pytest.mark.parametrize(
+    ("loop", "is_service"),
+    [
+        ("while True: work()", True),
+        ("while not self._stop.wait(5): work()", True),
+        ("while self.running: work()", True),
+        ("while self.running: self.running = work()", False),
+        ("while not stop.is_set(): work() or stop.set()", False),
+        ("while items: work()", False),
+        ("while True:\n  if work(): break", False),
+    ],
+)
+def test_only_a_loop_that_cannot_finish_is_a_service(tmp_path: Path, loop: str, is_service: bool) -> None:
+    (path := tmp_path / "service.py").write_text(f"def run():\n {loop}\n")
+    assert stacks._has_no_exit(runpy.run_path(str(path))["run"].__code__) is is_service

@@ -1,5 +1,7 @@
 """Flask, SQLAlchemy, Django and Sentry in both pools."""
 
+import socketserver
+import threading
 from pathlib import Path
 
 import pytest
@@ -25,3 +27,33 @@ def test_tasks_share_no_state_and_crashes_reach_sentry(dev: Dev, tmp_path: Path,
         until(lambda: "storefront.crash: the handler process exited" in events.read_text(), "the crash")
         hang.using(timeout="1s").submit()
         until(lambda: "storefront.hang" in events.read_text(), "the timeout")
+
+
+class PortEcho(socketserver.StreamRequestHandler):
+    """Responds to HTTP requests and to Redis's DBSIZE with the client's port."""
+
+    def handle(self) -> None:
+        port = self.client_address[1]
+        for line in self.rfile:
+            if line.startswith(b"*"):
+                command = [self.rfile.readline().strip() for _ in range(2 * int(line[1:]))]
+                self.wfile.write(b":%d\r\n" % port if b"DBSIZE" in command else b"+OK\r\n")
+            elif line == b"\r\n":
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n%5d" % port)
+
+
+def test_forked_processes_open_their_own_connections(dev: Dev, tmp_path: Path) -> None:
+    client = App("connected", url=dev.url, request_timeout=60)
+    connect = client.task(name="connect")(lambda *_: None)
+    command = [*WORKER, "run", "connected:app", "--pool", "process", "--concurrency", "2"]
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), PortEcho) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            env = environment(TASKD_URL=dev.url, SERVER_PORT=str(server.server_address[1]))
+            with Worker(tmp_path, command, env) as worker:
+                first, second = client.results(connect.submit_many([("a", "b"), ("b", "a")]), 60)
+        finally:
+            server.shutdown()
+    assert len({*first, *second}) == 12
+    assert "WARNING" not in worker.log()

@@ -22,12 +22,12 @@ def is_used() -> bool:
 @contextmanager
 def in_this_thread(context: Context) -> Iterator[None]:
     """Cleans up before and after a handler that is not async."""
-    _clean()
+    clean()
     try:
         yield
     finally:
         # An interruption can leave a connection in the middle of a query, which Django does not detect.
-        _clean(close=context.cancelled)
+        clean(close=context.cancelled)
 
 
 @contextmanager
@@ -62,14 +62,15 @@ class _SharedThread:
             # At most one cleanup waits.
             if self._cleanup is None or self._cleanup.running() or self._cleanup.done():
                 # In an empty context, the worker does not count the job as work of the attempt.
-                self._cleanup = contextvars.Context().run(executor.submit, _clean, in_use=in_use)
+                self._cleanup = contextvars.Context().run(executor.submit, clean, in_use=in_use)
 
 
 _shared = _SharedThread()
 os.register_at_fork(after_in_child=_shared.reset)
 
 
-def _clean(*, close: bool = False, in_use: bool = False) -> None:
+def clean(*, close: bool = False, in_use: bool = False) -> None:
+    """Cleans up the connections of this thread. With `in_use`, a running attempt may still need them."""
     connections: Any = sys.modules["django.db"].connections
     try:
         for connection in connections.all(initialized_only=True):

@@ -24,7 +24,8 @@ _TYPE_BYTES_MAX = 128
 _MESSAGE_BYTES_MAX = 512
 _TRACEBACK_BYTES_MAX = 4096
 
-# An unknown task waits one second longer after each attempt, up to this time.
+# The delay of an unknown task grows slowly, because it may reach several old workers before a new one.
+_DECLINES_PER_STEP = 5
 _DECLINE_SECONDS_MAX = 60
 
 # The fields of an end in the worker protocol, without `attempt`.
@@ -134,7 +135,8 @@ class _Attempt:
         warn_once(f"leaving tasks for another worker: {error}")
         self.end = {
             "outcome": "declined",
-            "retry_after_ms": 1000 * min(self._context.attempt, _DECLINE_SECONDS_MAX),
+            "retry_after_ms": 1000
+            * min(1 + self._context.attempt // _DECLINES_PER_STEP, _DECLINE_SECONDS_MAX),
             "error": {"type": "", "message": _json.truncated(str(error), _MESSAGE_BYTES_MAX)},
         }
 

@@ -1,7 +1,9 @@
+import asyncio
 from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
+import anyio.to_thread
 from asgiref.sync import sync_to_async
 from django.db import connection
 from taskd_worker import Failure, Snooze, context
@@ -39,6 +41,17 @@ def app_inherits_connection() -> bool:
 @app.task
 async def async_inherits_connection() -> bool:
     return await sync_to_async(inherits_connection.call)()
+
+
+@app.task
+async def threads_inherit_connection() -> bool:
+    offloaders = [asyncio.to_thread, anyio.to_thread.run_sync]
+    return any([await offload(inherits_connection.call) for offload in offloaders])
+
+
+@tasks.task
+def opaque() -> object:
+    return object()
 
 
 @tasks.task(takes_context=True)

@@ -95,9 +95,12 @@ class Attempts:
             case "stopping":
                 attempt.stack, attempt.signal_at = value, math.inf
             case "returned":
-                members, is_complete = value
-                attempt.returned = channel.decode_end(members)
-                attempt.is_complete = is_complete and not attempt.outcome
+                attempt.returned = channel.decode_end(value)
+            case "lingering":
+                log.warning("%s failed and left %s running: replacing its process", attempt, value)
+                attempt.ends_on_exit, attempt.is_complete = True, not attempt.outcome
+                self._pool.retire(attempt.process)
+                self._exit_if_drained(attempt.process)
 
     def on_exit(self, process: Process, cause: str) -> None:
         """Ends the attempts of a process that no longer runs."""
@@ -192,6 +195,11 @@ class Attempts:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
         self._session.end(attempt.key, members, attempt.started_ms)
+        self._exit_if_drained(attempt.process)
+
+    def _exit_if_drained(self, process: Process) -> None:
+        if process.retired and all(self._running[key].ends_on_exit for key in process.attempts):
+            process.request_exit(self._pool.exit_seconds)
 
     def _record(self, message: str, attempts: list[Attempt], traceback: str) -> None:
         incident = {"message": message, "attempts": _describe(attempts)}

@@ -12,7 +12,8 @@
 |                 | `report, key, fields`               | Progress or a checkpoint                          |
 |                 | `log, key, line`                    | A captured log record                             |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
-|                 | `returned, key, (end, is_complete)` | The attempt is waiting for other threads          |
+|                 | `returned, key, end`                | The attempt is waiting for other threads          |
+|                 | `lingering, key, name`              | A failed attempt needs its process to exit        |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
 |                 | `tainted, reason`                   | Run no more isolated attempts in this process     |

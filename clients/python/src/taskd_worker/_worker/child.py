@@ -9,6 +9,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,7 +29,7 @@ _SUPERVISOR_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def main(config: dict[str, Any], descriptors: list[int]) -> None:
     sock, dump = _attach(*descriptors)
     guard.signal_on_parent_death(signal.SIGKILL)
-    os.register_at_fork(after_in_child=_restore_signals)
+    _restore_signals_in_forks()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     if not faulthandler.is_enabled():
@@ -95,7 +96,7 @@ def _serve(
     incidents.report(config["incidents"])
     executor.sender.send("ready", description)
     executor.serve()
-    if executor.running:
+    if not all(work.is_lingering for work in executor.running.copy().values()):
         guard.kill_own_group()
     executor.shut_down()
     incidents.flush()
@@ -147,10 +148,23 @@ def _describe(error: BaseException) -> str:
     return "\n" + "".join(traceback.format_exception(type(error), error, frames)).rstrip()
 
 
-def _restore_signals() -> None:
+def _restore_signals_in_forks() -> None:
     """Lets `multiprocessing` terminate the processes that a handler forks."""
-    for number in _SUPERVISOR_SIGNALS:
-        signal.signal(number, signal.SIG_DFL)
+    saved = threading.local()
+
+    # A signal that reached the inherited handler would be lost.
+    def block() -> None:
+        saved.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SUPERVISOR_SIGNALS)
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, saved.mask)
+
+    def restore() -> None:
+        for number in _SUPERVISOR_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=restore)
 
 
 if __name__ == "__main__":

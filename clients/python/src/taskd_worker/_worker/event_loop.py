@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Collection
+import sys
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .._log import logger
-from .origin import is_application
-from .work import Work, owner
+from .offloading import wrap
+from .origin import is_application, requester
+from .work import Hold, current, weak_probe
 
 _OFFLOAD_THREADS_MIN = 32
 
@@ -18,6 +19,9 @@ _OFFLOAD_THREADS_MIN = 32
 def create(concurrency: int) -> asyncio.AbstractEventLoop:
     loop = asyncio.new_event_loop()
     loop.set_default_executor(ThreadPoolExecutor(max(concurrency, _OFFLOAD_THREADS_MIN), "taskd-offload"))
+    wrap(loop, "create_task", _create_task)
+    wrap(loop, "call_later", _create_timer)
+    wrap(loop, "call_at", _create_timer)
     return loop
 
 
@@ -29,19 +33,29 @@ def run(loop: asyncio.AbstractEventLoop) -> None:
         logger().exception("ignored an attempt to exit from a background task or callback")
 
 
-def leftover(work: Work, earlier: Collection[asyncio.Task[Any]]) -> str | None:
-    """Describes application code that the only attempt on the running loop has scheduled but not awaited."""
-    for task in asyncio.all_tasks().difference(earlier):
-        frame = getattr(task.get_coro(), "cr_frame", None)
-        if frame and is_application(frame.f_globals):
-            return f"the coroutine {frame.f_code.co_name}"
-    for timer in getattr(asyncio.get_running_loop(), "_scheduled", ()):
-        if not timer.cancelled() and timer._context.get(owner) is work:
-            callback = getattr(timer._callback, "func", timer._callback)
-            if namespace := getattr(callback, "__globals__", None):
-                is_own = is_application(namespace)
-            else:
-                is_own = inspect.ismodule(getattr(callback, "__self__", None))
-            if is_own:
-                return "a timer"
-    return None
+def _create_task(create: Callable[..., Any], /, coro: Any, **options: Any) -> Any:
+    task = create(coro, **options)
+    if work := current():
+        frame = getattr(coro, "cr_frame", None)
+        if (frame and is_application(frame.f_globals)) or is_application(requester()):
+            name = f"the coroutine {frame.f_code.co_name}" if frame else "a coroutine"
+            work.add(weak_probe(task, lambda task: not task.done()), Hold.LEFTOVER, name)
+    return task
+
+
+def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    if len(args) < 2 or not (work := current()) or not is_application(sys._getframe(2).f_globals):
+        return create(*args, **options)
+    when, callback, *arguments = args
+    has_fired = False
+
+    def fire() -> None:
+        nonlocal has_fired
+        try:
+            callback(*arguments)
+        finally:
+            has_fired = True
+
+    timer = create(when, fire, **options)
+    work.add(lambda: not has_fired and not timer.cancelled(), Hold.LEFTOVER, "a timer")
+    return timer

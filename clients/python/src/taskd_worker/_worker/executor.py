@@ -7,6 +7,7 @@ import inspect
 import math
 import os
 import resource
+import signal
 import socket
 import sys
 import time
@@ -22,7 +23,7 @@ from .._app import App
 from .._context import Context
 from .._execution import End
 from .._log import logger
-from . import capture, channel, event_loop, scopes
+from . import capture, channel, scopes
 from .channel import Key, Message
 from .work import Hold, Work, owner
 
@@ -46,7 +47,6 @@ class Executor(ABC):
         self._decoder = channel.Decoder()
         self._pid = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._leftover: str | None = None
 
     def prepare(self) -> None:
         """Runs the startup hooks."""
@@ -92,13 +92,7 @@ class Executor(ABC):
 
     async def _arun(self, work: Work) -> End:
         owner.set(work)
-        earlier = asyncio.all_tasks() if self._concurrency == 1 else None
-        end = await _execution.arun(self._app, work.context)
-        if earlier and event_loop.leftover(work, earlier):
-            # A task that the handler has cancelled without awaiting it needs another iteration.
-            await asyncio.sleep(0)
-            self._leftover = event_loop.leftover(work, earlier)
-        return end
+        return await _execution.arun(self._app, work.context)
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self._send("report", (context.id, context.attempt), fields)
@@ -107,31 +101,22 @@ class Executor(ABC):
         if os.getpid() == self._pid:
             self.sender.send(*message)
 
-    def _on_return(self, work: Work) -> bool:
-        """Records that the handler has returned. Returns true if the attempt must wait for other threads."""
+    def _on_return(self, work: Work) -> Hold:
+        """Records that the handler has returned, and returns the hold of its unfinished work."""
         if os.getpid() != self._pid:
             # A process that the handler forked has returned from the handler.
             os._exit(0)
         work.has_returned = True
-        return work.hold() >= Hold.LIMITED
+        return work.hold()
 
-    def _wait_for_threads(
-        self, work: Work, end: End, sleep: Callable[[float], object], lasting: Hold
-    ) -> None:
-        """Waits for offloaded work, but only for a limited time if its hold is weaker than `lasting`.
-
-        After a timeout or another request to stop, the supervisor's kill also ends this wait.
-        """
-        is_complete = end["outcome"] == "succeeded" and work.hold() < Hold.ALWAYS
-        self._send("returned", work.key, (channel.encode_end(end), is_complete))
-        deadline, pause, needed = time.monotonic() + _LONG_WAIT_SECONDS, _POLL_SECONDS_MIN, Hold.LIMITED
-        while (hold := work.hold()) >= needed:
-            if time.monotonic() >= deadline:
-                deadline, needed = math.inf, lasting
-                action = "is still waiting" if hold >= needed else "no longer waits"
-                logger().warning(
-                    "%s %s.%d %s for another thread: %s", work.context.kind, *work.key, action, _HINT
-                )
+    def _wait_for_threads(self, work: Work, end: End, sleep: Callable[[float], object]) -> None:
+        """Waits for offloaded work. As for the handler itself, the supervisor enforces the timeouts."""
+        self._send("returned", work.key, channel.encode_end(end))
+        warn_at, pause = time.monotonic() + _LONG_WAIT_SECONDS, _POLL_SECONDS_MIN
+        while work.hold() is Hold.ALWAYS:
+            if time.monotonic() >= warn_at:
+                warn_at, name = math.inf, work.strongest()[1]
+                logger().warning("%s %s.%d is waiting for %s: %s", work.context.kind, *work.key, name, _HINT)
             sleep(pause)
             pause = min(2 * pause, POLL_SECONDS_MAX)
 
@@ -140,11 +125,10 @@ class Executor(ABC):
         work.has_ended = True
         del self.running[work.key]
         messages: list[Message] = []
-        if self._concurrency == 1:
-            if thread := work.remaining_thread():
-                self._leftover = f"the thread {thread.name!r}"
-            if self._leftover:
-                messages.append(("tainted", f"{work.context.kind} left {self._leftover} running: {_HINT}"))
+        if work.hold() >= (Hold.LEFTOVER if end["outcome"] == "succeeded" else Hold.IF_FAILED):
+            messages.append(("tainted", f"{work.context.kind} left {work.strongest()[1]} running: {_HINT}"))
+        elif _has_alarm():
+            messages.append(("tainted", f"{work.context.kind} left an alarm pending"))
         if self._memory_max and (used := _resident_bytes()) > self._memory_max:
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
         return [*messages, ("end", work.key, channel.encode_end(end))]
@@ -160,6 +144,12 @@ def format_stack(frame: FrameType | None) -> str:
         return ""
     lines = traceback.StackSummary.extract(reversed(frames)).format()
     return _execution._shortened("Traceback (most recent call last):\n" + "".join(lines))
+
+
+def _has_alarm() -> bool:
+    # A periodic timer belongs to a profiler.
+    remaining, interval = signal.getitimer(signal.ITIMER_REAL)
+    return remaining > 0 and not interval
 
 
 def _resident_bytes() -> int:

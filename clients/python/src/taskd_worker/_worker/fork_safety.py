@@ -77,7 +77,7 @@ def _close_connections() -> None:
         ("django.core.cache", "BaseCache", lambda cache: cache.close()),
         ("sqlalchemy.orm", "Session", _release_session),
         ("sqlalchemy.engine", "Engine", _dispose_engine),
-        ("urllib3", "PoolManager", lambda manager: manager.clear()),
+        ("urllib3", "HTTPConnectionPool", _close_urllib3),
         ("httpcore", "ConnectionPool", lambda pool: pool.close()),
         ("redis", "ConnectionPool", lambda pool: pool.disconnect()),
         ("taskd_worker._client", "Client", lambda client: client.discard_idle()),
@@ -94,6 +94,12 @@ def _close_django(connection: Any) -> None:
     connection.close()
     if connection.alias in getattr(connection, "_connection_pools", ()):
         connection.close_pool()
+
+
+def _close_urllib3(pool: Any) -> None:
+    # Closing the pool itself would make it unusable.
+    for connection in filter(None, list(pool.pool.queue) if pool.pool else ()):
+        connection.close()
 
 
 def _release_session(session: Any) -> None:

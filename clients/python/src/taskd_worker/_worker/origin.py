@@ -1,10 +1,14 @@
 """Distinguishes the application's code from libraries, whose background threads and timers are routine."""
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import Any
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
+
+# These packages pass on work that their caller has requested.
+_INTERMEDIARIES = frozenset({"asgiref", "asyncio", "concurrent", "ddtrace", "opentelemetry", "sentry_sdk"})
 
 # The top-level packages that define the app or its tasks. They can be installed like libraries.
 packages: set[str] = set()
@@ -17,3 +21,11 @@ def is_application(namespace: Mapping[str, Any]) -> bool:
         path.startswith(_STANDARD_LIBRARY) or "/site-packages/" in path or "/dist-packages/" in path
     )
     return package != "taskd_worker" and (package in packages or not is_installed)
+
+
+def requester() -> Mapping[str, Any]:
+    """Returns the globals of the code that has called a wrapped method. Only its wrapper can call this."""
+    frame = sys._getframe(3)
+    while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in _INTERMEDIARIES:
+        frame = frame.f_back
+    return frame.f_globals

@@ -81,7 +81,7 @@ class Pool:
         for process in self.processes:
             if not process.ready or len(process.attempts) >= process.capacity:
                 continue
-            if isolate and self.lacks_extras and not process.attempts:
+            if isolate and self.lacks_extras and not process.attempts and not process.tainted:
                 return process
             if (process.capacity > 1 or process.tainted) if isolate else process.role is Role.EXTRA:
                 continue
@@ -124,6 +124,16 @@ class Pool:
         """Starts processes for `wanted` isolated attempts, and returns how many of them can expect one."""
         if not self.is_shared and not any(process.tainted for process in self.processes):
             return wanted
+        if self.lacks_extras:
+            for process in self.processes:
+                if process.tainted and process.ready and not process.attempts:
+                    self.retire(process)
+            # An extra process would compete with the replacement for whatever only one process can have.
+            if not any(process.ready for process in self.processes):
+                for process in self.processes:
+                    if process.role is Role.EXTRA and not process.retired:
+                        process.kill()
+                return wanted
         extras = [process for process in self.processes if process.role is Role.EXTRA]
         loading = sum(not process.ready and not process.retired for process in extras)
         if loading < min(wanted, _STARTING_MAX):

@@ -56,8 +56,8 @@ class ProcessExecutor(Executor):
                 end = variables.for_attempt().run(self._run_interruptibly, work)
                 # An alarm that the handler has not cancelled would hit the next task.
                 signal.alarm(0)
-                if self._on_return(work):
-                    self._wait_for_threads(work, end, self._sleep, Hold.LIMITED)
+                if self._on_return(work) is Hold.ALWAYS:
+                    self._wait_for_threads(work, end, self._sleep)
                 self.sender.post(self._end(work, end))
 
     def _await(self, awaitable: Awaitable[object]) -> None:

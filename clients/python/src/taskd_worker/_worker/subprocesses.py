@@ -17,14 +17,19 @@ def members() -> set[int] | None:
         return None
 
 
+def is_member(pid: int) -> bool:
+    """Returns true if the process is running in this process group."""
+    with suppress(ProcessLookupError, FileNotFoundError, PermissionError):
+        if os.getpgid(pid) == os.getpgrp():
+            if sys.platform != "linux":
+                return pid in (members() or {pid})
+            with open(f"/proc/{pid}/stat", "rb") as stat:
+                return not stat.read().rpartition(b") ")[2].startswith(b"Z")
+    return False
+
+
 def _from_proc() -> Iterator[int]:
-    group = os.getpgrp()
-    for pid in (int(name) for name in os.listdir("/proc") if name.isdecimal()):
-        with suppress(ProcessLookupError, FileNotFoundError, PermissionError):
-            if os.getpgid(pid) == group:
-                with open(f"/proc/{pid}/stat", "rb") as stat:
-                    if not stat.read().rpartition(b") ")[2].startswith(b"Z"):
-                        yield pid
+    return filter(is_member, (int(name) for name in os.listdir("/proc") if name.isdecimal()))
 
 
 def _from_ps() -> Iterator[int]:

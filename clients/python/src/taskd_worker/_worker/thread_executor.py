@@ -27,6 +27,9 @@ from .work_queue import WorkQueue
 
 Ended = tuple[Work, End]
 
+# The time that the background work of a failed attempt has to finish, before its process is replaced.
+_LINGER_SECONDS = 5.0
+
 
 class ThreadExecutor(Executor):
     def __init__(self, app: App, config: dict[str, Any], sock: socket.socket) -> None:
@@ -89,16 +92,22 @@ class ThreadExecutor(Executor):
     def _finish(self, attempts: Iterable[Ended]) -> None:
         messages = []
         for work, end in attempts:
-            if self._on_return(work) or work.context.cancelled:
+            needed = Hold.ALWAYS if end["outcome"] == "succeeded" else Hold.IF_FAILED
+            if self._on_return(work) >= needed or work.context.cancelled:
                 _start_thread(partial(self._finish_later, work, end))
             else:
                 messages += self._end(work, end)
         self.sender.post(messages)
 
     def _finish_later(self, work: Work, end: End) -> None:
-        # Applications written for 0.3 can start a permanent thread in a handler.
-        self._wait_for_threads(work, end, time.sleep, Hold.ALWAYS)
-        # A stopped attempt also waits for daemon threads, and for any subprocess that it may have started.
+        self._wait_for_threads(work, end, time.sleep)
+        deadline = time.monotonic() + _LINGER_SECONDS
+        while end["outcome"] != "succeeded" and not work.context.cancelled and work.hold() >= Hold.IF_FAILED:
+            if not work.is_lingering and time.monotonic() >= deadline:
+                work.is_lingering = True
+                self._send("lingering", work.key, work.strongest()[1])
+            time.sleep(POLL_SECONDS_MAX)
+        # A stopped attempt also waits for library threads, and for any subprocess that it may have started.
         # The supervisor kills the process group after the grace period, which ends this wait.
         while work.context.cancelled and (
             work.hold() or (members := subprocesses.members()) is None or members - self._initial_members

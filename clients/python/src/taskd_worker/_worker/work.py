@@ -7,6 +7,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
+from typing import Any
 
 from .._context import Context
 
@@ -19,11 +20,13 @@ class Hold(enum.IntEnum):
 
     NEVER = 0
     IF_STOPPED = 1
-    """Probably a service that never finishes, such as a daemon thread."""
-    LIMITED = 2
-    """Probably work, but it could also be such a service."""
-    ALWAYS = 3
-    """A job in an executor."""
+    """Probably a service of a library, which never finishes."""
+    IF_FAILED = 2
+    """Work that must not overlap with a retry, but that can continue after a success."""
+    LEFTOVER = 3
+    """The same for code of the task, such as a daemon thread. It could also crash a later task."""
+    ALWAYS = 4
+    """A job in an executor, or a thread that is not a daemon."""
 
 
 class Work:
@@ -32,30 +35,26 @@ class Work:
     def __init__(self, context: Context) -> None:
         self.context = context
         self.key = (context.id, context.attempt)
-        self.has_threads = self.has_returned = self.has_ended = False
-        self._probes: dict[Callable[[], object], Hold] = {}
+        self.has_returned = self.is_lingering = self.has_ended = False
+        self._probes: dict[Callable[[], object], tuple[Hold, str]] = {}
         self._purge_at = _PURGE_JOBS_MIN
 
-    def add(self, is_running: Callable[[], object], hold: Hold) -> None:
-        self._probes[is_running] = hold
+    def add(self, is_running: Callable[[], object], hold: Hold, name: str = "a job") -> None:
+        self._probes[is_running] = (hold, name)
         if len(self._probes) >= self._purge_at:
             self.hold()
             self._purge_at = max(2 * len(self._probes), _PURGE_JOBS_MIN)
 
     def hold(self) -> Hold:
         """Returns the strongest hold of the unfinished work."""
-        if not self._probes:
-            return Hold.NEVER
+        return self.strongest()[0] if self._probes else Hold.NEVER
+
+    def strongest(self) -> tuple[Hold, str]:
+        """Returns the strongest hold, and the name of its work."""
         for is_running in self._probes.copy():
             if not is_running():
                 self._probes.pop(is_running, None)
-        return max(self._probes.copy().values(), default=Hold.NEVER)
-
-    def remaining_thread(self) -> threading.Thread | None:
-        """Returns a running thread that application code has started for this attempt."""
-        if not self.has_threads:
-            return None
-        return next((thread for thread in threading.enumerate() if thread_owners.get(thread) is self), None)
+        return max(self._probes.copy().values(), default=(Hold.NEVER, ""))
 
 
 owner: ContextVar[Work | None] = ContextVar("taskd_worker.work", default=None)
@@ -68,3 +67,9 @@ def current() -> Work | None:
     """Returns the running attempt on whose behalf the caller runs."""
     work = owner.get() or thread_owners.get(threading.current_thread())
     return None if work is None or work.has_ended else work
+
+
+def weak_probe(job: object, condition: Callable[[Any], object]) -> Callable[[], object]:
+    """Returns a probe that does not keep the job's result in memory."""
+    reference = weakref.ref(job)
+    return lambda: (found := reference()) is not None and condition(found)

@@ -13,7 +13,6 @@ import json
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime, timezone
 from typing import Any
 
@@ -31,6 +30,7 @@ from .._options import Spec
 from .._transport import Operation, Request
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from ._definition import definition_of, overrides_of, signature_of
+from ._result import TaskResult, set_return_value
 
 _OPTIONS = (
     "NAME",
@@ -208,16 +208,13 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             errors=_errors(view) if view.get("error") or status == "FAILED" else [],
             worker_ids=workers,
         )
-        value = json.loads(view.get("result") or "null")
-        # An invalid result must not hide the status.
-        with suppress(TypeError):
-            value = signature_of(task, self._app()._typed).decode_result(value)
-        object.__setattr__(result, "_return_value", value)
+        if status == "SUCCESSFUL":
+            set_return_value(result, view.get("result"), signature_of(task, self._app()._typed).decode_result)
         return result
 
     def _result(self, task: Any, id: str, status: str, args: object, kwargs: object, **fields: object) -> Any:
         times = dict.fromkeys(["started_at", "last_attempted_at", "finished_at"])
-        return base.TaskResult(
+        return TaskResult(
             task=task,
             id=id,
             status=base.TaskResultStatus(status),

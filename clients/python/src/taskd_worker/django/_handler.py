@@ -25,6 +25,7 @@ from .._payload import Payload
 from ._backend import TaskdBackend, from_ms
 from ._compat import base, signals, tasks
 from ._definition import definition_of, has_callbacks, signature_of
+from ._result import set_return_value
 
 
 def get_app(alias: str = "default") -> App:
@@ -148,9 +149,10 @@ def _run(backend: TaskdBackend, task: Any, attempt: Context, payload: Payload) -
         if is_last and not attempt.cancelled and not isinstance(error, Snooze):
             _finish(backend, result, "FAILED")
         raise
-    object.__setattr__(
-        result, "_return_value", value if backend._app()._typed else json.loads(encoded or "null")
-    )
+    if backend._app()._typed:
+        object.__setattr__(result, "_return_value", value)
+    else:
+        set_return_value(result, encoded, signature.decode_result)
     if not attempt.cancelled:
         _finish(backend, result, "SUCCESSFUL")
     return encoded
