@@ -8,6 +8,7 @@ import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
 import { withDevNode } from "./worker/dev.js";
 import { setLevel } from "./worker/log.js";
 import { supervise } from "./worker/supervisor.js";
+import { watchTerminal } from "./worker/terminal.js";
 
 async function run(invocation: Invocation): Promise<void> {
   if (invocation.command === "help") return console.log(USAGE.trimEnd());
@@ -31,8 +32,14 @@ async function run(invocation: Invocation): Promise<void> {
       (performance.now() - firstSignalAt > 200 ? hurry : drain).abort();
     });
   }
+  const reloads = new EventTarget();
+  const isTerminalClosed = watchTerminal();
+  // SIGHUP also reports that the terminal was closed.
+  process.on("SIGHUP", () =>
+    isTerminalClosed() ? drain.abort() : reloads.dispatchEvent(new Event("reload")),
+  );
   const work = (devUrl?: string): Promise<void> =>
-    supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal });
+    supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal, reloads });
   if (invocation.command === "run") return work();
   return withDevNode(invocation.port, work, () => [drain, hurry].forEach((stage) => stage.abort()));
 }
