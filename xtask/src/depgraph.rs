@@ -15,6 +15,9 @@ const SNAPSHOT: &str = "xtask/depgraph.txt";
 
 /// Components side by side: data flows between them as values through `node`, never as imports.
 const SIBLINGS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
+/// The dispatcher and its parts, lowest layer first. A crate may depend only on lower layers.
+const DISPATCHER_LAYERS: [&[&str]; 4] =
+    [&["attempts", "placement"], &["task-engine"], &["notices", "runs", "schedules"], &["dispatcher"]];
 /// Crates that every other crate may use, and that use none.
 const LEAVES: [&str; 4] = ["clock", "proto", "text", "typestate-derive"];
 /// Examples that users would write: they may depend on taskd.
@@ -76,6 +79,11 @@ fn render(packages: &[Package]) -> String {
     text
 }
 
+/// Returns the index of a crate in [`DISPATCHER_LAYERS`].
+fn layer(name: &str) -> Option<usize> {
+    DISPATCHER_LAYERS.iter().position(|layer| layer.contains(&name))
+}
+
 /// The edges that must not exist, of whatever kind.
 fn violations(packages: &[Package]) -> Vec<String> {
     let own: BTreeSet<&str> = packages.iter().map(|package| package.name.as_str()).collect();
@@ -93,7 +101,16 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 && (from != "xtask" || !SHARED.contains(&to))
             {
                 "nothing depends on tests/, but for the tests of a crate, and xtask on the harness and the tooling"
-            } else if from != to && SIBLINGS.contains(&from) && SIBLINGS.contains(&to) {
+            } else if layer(from).is_some() && layer(from) <= layer(to) {
+                "the dispatcher's crates use only lower layers: neither the engine nor a controller imports a controller"
+            } else if layer(from).is_none() && layer(to).is_some() && to != "dispatcher" {
+                "the dispatcher's parts are used only through the dispatcher"
+            } else if layer(to).is_some() && !dev && dependency.features.iter().any(|it| it == "testing") {
+                "`testing` exposes private state, so it is only for dev-dependencies"
+            } else if from != to
+                && (SIBLINGS.contains(&from) || layer(from).is_some())
+                && SIBLINGS.contains(&to)
+            {
                 "siblings never import each other"
             } else if from == "runner" && to == "coord" {
                 "the runner knows no ZooKeeper"
@@ -211,6 +228,13 @@ mod tests {
             ("xtask", "chaos", None, "nothing depends on tests/"),
             ("quorum", "runner", None, "siblings"),
             ("dispatcher", "quorum", Some("dev"), "siblings"),
+            ("task-engine", "runs", Some("dev"), "lower layers"),
+            ("schedules", "notices", None, "lower layers"),
+            ("runs", "dispatcher", Some("dev"), "lower layers"),
+            ("placement", "task-engine", None, "lower layers"),
+            ("runs", "task-engine", None, ""),
+            ("node", "task-engine", None, "through the dispatcher"),
+            ("task-engine", "runner", None, "siblings"),
             ("runner", "coord", None, "knows no ZooKeeper"),
             ("quorum", ZOOKEEPER, Some("dev"), "only coord"),
             ("proto", "clock", None, "leaf"),

@@ -11,6 +11,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::Batch;
 use proto::task::TaskView;
 use proto::worker::{SyncResponse, TaskResult, Unavailable, WaitResponse};
+use task_engine::{InStart, InView, Incomplete};
 use tokio::time::{Instant, timeout_at};
 
 use crate::storage::{BodyFailure, Log};
@@ -20,104 +21,89 @@ pub(crate) const CONCURRENCY: usize = 256;
 
 /// Time limit for reading the bodies of one response. It is short because the response may renew a lease.
 const READ_WITHIN: Duration = Duration::from_secs(3);
+
 /// Time limit for reading the bodies of one batch for the archive.
 const BATCH_READ_WITHIN: Duration = Duration::from_secs(20);
-
-/// A response, and the bodies that belong at the positions `P` in it.
-#[derive(Debug, Default)]
-pub(crate) struct Incomplete<T, P> {
-    pub(crate) response: T,
-    pub(crate) bodies: Vec<(P, BodyRef)>,
-}
-
-/// A position in a [`SyncResponse`]: the index of a start, and the index of an input or `None` for the payload.
-pub(crate) type InStart = (usize, Option<usize>);
 
 /// A position in a [`Batch`]: the index of a task, and the position in its view.
 pub(crate) type InBatch = (usize, InView);
 
-/// A position in a [`TaskView`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InView {
-    Payload,
-    Result,
-}
-
-impl Incomplete<SyncResponse, InStart> {
-    /// Completes the response. Starts whose bodies cannot be read now are omitted; the next response repeats them. Also returns
-    /// the attempts whose payloads are permanently missing.
-    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> (SyncResponse, Vec<AttemptId>) {
-        let (mut response, mut omitted, mut missing) = (self.response, Vec::new(), Vec::new());
-        for ((start, input), read) in read(log, self.bodies, READ_WITHIN).await {
-            let Some(start) = response.starts.get_mut(start) else { continue };
-            match (input.and_then(|input| start.inputs.get_mut(input)), read) {
-                (Some(input), read) => omitted.extend(fill(input, read).err().map(|_| start.attempt)),
-                (None, Ok(payload)) => start.payload = text(&payload),
-                (None, Err(failure)) => {
-                    omitted.push(start.attempt);
-                    missing.extend((failure == BodyFailure::Missing).then_some(start.attempt));
-                }
+/// Completes the response. Starts whose bodies cannot be read now are omitted; the next response repeats them. Also returns
+/// the attempts whose payloads are permanently missing.
+pub(crate) async fn read_sync(
+    incomplete: Incomplete<SyncResponse, InStart>,
+    log: &Weak<dyn Log>,
+) -> (SyncResponse, Vec<AttemptId>) {
+    let (mut response, mut omitted, mut missing) = (incomplete.response, Vec::new(), Vec::new());
+    for ((start, input), read) in read(log, incomplete.bodies, READ_WITHIN).await {
+        let Some(start) = response.starts.get_mut(start) else { continue };
+        match (input.and_then(|input| start.inputs.get_mut(input)), read) {
+            (Some(input), read) => omitted.extend(fill(input, read).err().map(|_| start.attempt)),
+            (None, Ok(payload)) => start.payload = text(&payload),
+            (None, Err(failure)) => {
+                omitted.push(start.attempt);
+                missing.extend((failure == BodyFailure::Missing).then_some(start.attempt));
             }
         }
-        response.starts.retain(|start| !omitted.contains(&start.attempt));
-        (response, missing)
     }
+    response.starts.retain(|start| !omitted.contains(&start.attempt));
+    (response, missing)
 }
 
-impl Incomplete<WaitResponse, usize> {
-    /// Completes the response.
-    ///
-    /// # Errors
-    /// A result cannot be read now.
-    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<WaitResponse, ApiError> {
-        let mut response = self.response;
-        for (index, read) in read(log, self.bodies, READ_WITHIN).await {
-            let Some(task) = response.tasks.get_mut(index) else { continue };
-            fill(task, read).map_err(|failure| {
-                let message = format!("cannot read the result of task {}: {failure}; try again", task.id);
-                ApiError::new(ApiErrorKind::NoLeader, message)
-            })?;
-        }
-        Ok(response)
+/// Completes the response.
+///
+/// # Errors
+/// A result cannot be read now.
+pub(crate) async fn read_results(
+    incomplete: Incomplete<WaitResponse, usize>,
+    log: &Weak<dyn Log>,
+) -> Result<WaitResponse, ApiError> {
+    let mut response = incomplete.response;
+    for (index, read) in read(log, incomplete.bodies, READ_WITHIN).await {
+        let Some(task) = response.tasks.get_mut(index) else { continue };
+        fill(task, read).map_err(|failure| {
+            let message = format!("cannot read the result of task {}: {failure}; try again", task.id);
+            ApiError::new(ApiErrorKind::NoLeader, message)
+        })?;
     }
+    Ok(response)
 }
 
-impl Incomplete<TaskView, InView> {
-    /// Completes the view.
-    ///
-    /// # Errors
-    /// The payload or the result cannot be read now.
-    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<TaskView, ApiError> {
-        let mut view = self.response;
-        for (position, read) in read(log, self.bodies, READ_WITHIN).await {
-            fill_view(&mut view, position, read)
-                .map_err(|message| ApiError::new(ApiErrorKind::NoLeader, format!("{message}; try again")))?;
-        }
-        Ok(view)
+/// Completes the view.
+///
+/// # Errors
+/// The payload or the result cannot be read now.
+pub(crate) async fn read_view(
+    incomplete: Incomplete<TaskView, InView>,
+    log: &Weak<dyn Log>,
+) -> Result<TaskView, ApiError> {
+    let mut view = incomplete.response;
+    for (position, read) in read(log, incomplete.bodies, READ_WITHIN).await {
+        fill_view(&mut view, position, read)
+            .map_err(|message| ApiError::new(ApiErrorKind::NoLeader, format!("{message}; try again")))?;
     }
+    Ok(view)
 }
 
-impl Incomplete<Batch, InBatch> {
-    /// Completes the batch.
-    ///
-    /// # Errors
-    /// A payload or a result cannot be read now. The kind is `NoLeader` only if the task log has stopped, because the archive
-    /// does not report that kind as a failure.
-    pub(crate) async fn read(self, log: &Weak<dyn Log>) -> Result<Batch, ApiError> {
-        let mut batch = self.response;
-        for ((index, position), read) in read(log, self.bodies, BATCH_READ_WITHIN).await {
-            let Some(finished) = batch.tasks.get_mut(index) else { continue };
-            finished.is_result_lost |= position == InView::Result && read == Err(BodyFailure::Missing);
-            fill_view(&mut finished.task, position, read).map_err(|message| {
-                let is_deposed = log.strong_count() == 0;
-                ApiError::new(
-                    if is_deposed { ApiErrorKind::NoLeader } else { ApiErrorKind::Unknown },
-                    message,
-                )
-            })?;
-        }
-        Ok(batch)
+/// Completes the batch.
+///
+/// # Errors
+/// A payload or a result cannot be read now. The kind is `NoLeader` only if the task log has stopped, because the archive
+/// does not report that kind as a failure.
+pub(crate) async fn read_batch(
+    incomplete: Incomplete<Batch, InBatch>,
+    log: &Weak<dyn Log>,
+) -> Result<Batch, ApiError> {
+    let mut batch = incomplete.response;
+    for ((index, position), read) in read(log, incomplete.bodies, BATCH_READ_WITHIN).await {
+        let Some(finished) = batch.tasks.get_mut(index) else { continue };
+        finished.is_result_lost |= position == InView::Result && read == Err(BodyFailure::Missing);
+        fill_view(&mut finished.task, position, read).map_err(|message| {
+            let is_deposed = log.strong_count() == 0;
+            ApiError::new(if is_deposed { ApiErrorKind::NoLeader } else { ApiErrorKind::Unknown }, message)
+        })?;
     }
+    Ok(batch)
 }
 
 fn fill_view(view: &mut TaskView, position: InView, read: Result<Bytes, BodyFailure>) -> Result<(), String> {

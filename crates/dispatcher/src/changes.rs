@@ -3,7 +3,7 @@
 //! News wait in [`Journal::pending`] until the commit of everything that was decided before them. Then they get their numbers, and
 //! those who follow are woken. While much happens, this is done at most every [`PACE`], so that many alike become one.
 
-mod news;
+mod entry;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use proto::Epoch;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::change::CHANGES_MAX;
 
-pub(crate) use self::news::{Entry, News};
+pub(crate) use self::entry::{Entry, FeedEvent};
 
 /// Shortest time between two moments at which news are shown.
 const PACE: Duration = Duration::from_millis(100);
@@ -88,7 +88,7 @@ impl<R> Journal<R> {
             self.turn = turn;
         }
         if self.pending.len() > PENDING_MAX {
-            self.pending = news::merge(std::mem::take(&mut self.pending));
+            self.pending = entry::merge(std::mem::take(&mut self.pending));
             let surplus = self.pending.len().saturating_sub(CHANGES_MAX);
             if surplus > 0 {
                 // The gap in the numbers tells readers that something is missing.
@@ -113,7 +113,7 @@ impl<R> Journal<R> {
     /// Shows news whose changes have committed, unless others were shown just before. Returns the calls that can be answered now,
     /// and the place from which they go on.
     pub(crate) fn show(&mut self, now: Instant) -> Option<(Place, Vec<R>)> {
-        let pace = if self.pending.len() > news::ALONE_MAX as usize { PACE_OF_MANY } else { PACE };
+        let pace = if self.pending.len() > entry::ALONE_MAX as usize { PACE_OF_MANY } else { PACE };
         if self.pending.is_empty() || self.shown_at.is_some_and(|at| now.since(at) < pace) {
             return None;
         }
@@ -123,7 +123,7 @@ impl<R> Journal<R> {
         }
         self.shown_at = Some(now);
         let place = Place { from: self.next, reset: false };
-        for (_, entry) in news::merge(self.pending.drain(..ready).collect()) {
+        for (_, entry) in entry::merge(self.pending.drain(..ready).collect()) {
             let unread = (self.next - 1).saturating_sub(self.read).min(ALIKE_WITHIN) as usize;
             if self.ring.iter_mut().rev().take(unread).any(|known| known.take_up(&entry)) {
                 continue;
@@ -228,8 +228,12 @@ mod tests {
     fn named(id: u128, name: String, to: TaskState) -> Entry {
         let spec = TaskSpec { name: Some(name), ..TaskSpec::new("noop", vec![]) };
         let mut task = Task::new(TaskId::from_u128(id), spec, None, 1);
-        task.state = to;
-        Entry { at_ms: 1, news: News::Moved(Moved::of(&task, None)) }
+        match to {
+            TaskState::Queued => {}
+            TaskState::Running => task.transition(task_store::Transition::Start),
+            _ => task.finish(to, 1),
+        }
+        Entry { at_ms: 1, news: FeedEvent::Moved(Moved::of(&task, None)) }
     }
 
     fn at(ms: u64) -> Instant {
@@ -242,7 +246,7 @@ mod tests {
 
     #[test]
     fn nothing_is_shown_before_its_commit_and_ids_of_elsewhere_begin_anew() {
-        let mut journal = Journal::new(Epoch(7), [Entry { at_ms: 0, news: News::Leads }]);
+        let mut journal = Journal::new(Epoch(7), [Entry { at_ms: 0, news: FeedEvent::Leads }]);
         let start = journal.place(None).unwrap();
         assert_eq!((start, numbers(&journal, start)), (Place { from: 1, reset: false }, vec![1]));
         let end = journal.place(Some("7.1")).unwrap();
@@ -262,7 +266,7 @@ mod tests {
         let (place, _) = journal.show(at(1_000)).expect("later");
         let shown: Vec<_> = journal.from(place).map(|(_, entry)| entry.clone()).collect();
         assert!(
-            matches!(&shown[..], [Entry { news: News::Moved(moved), .. }] if moved.count == 2_880 && moved.last == TaskId::from_u128(2_879)),
+            matches!(&shown[..], [Entry { news: FeedEvent::Moved(moved), .. }] if moved.count == 2_880 && moved.last == TaskId::from_u128(2_879)),
             "{shown:?}"
         );
         // What nobody has read yet takes up more of the same.
@@ -272,7 +276,7 @@ mod tests {
             journal.show(at(ms)).expect("later");
             let last = journal.from(start).last().expect("there is one");
             assert!(
-                matches!(&last.1.news, News::Moved(moved) if (last.0, moved.count) == (number, count)),
+                matches!(&last.1.news, FeedEvent::Moved(moved) if (last.0, moved.count) == (number, count)),
                 "{last:?}"
             );
             journal.was_read(number);

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
+use placement::{Batch, Query, QueryResponse, StartResult};
 use proto::runner::{Presence, Refusal, RunnerRpcClient, Start, StartBatch, StartReply};
 use proto::task::TaskSpec;
 use proto::{AttemptId, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use tarpc::context::{self, Context};
 
-use crate::attempt::{Answer, Ask, Batch, StartResult};
 use crate::storage::{Authority, BodyFailure, Log};
 
 /// Time limit for connecting to a runner.
@@ -21,8 +21,8 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Time limit for a runner's answer when it is asked to start attempts or to send output.
 const START_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Time limit for a runner's answers to all questions of one [`Ask`].
-const ASK_DEADLINE: Duration = Duration::from_secs(2);
+/// Time limit for a runner's answers to all questions of one [`Query`].
+const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Number of attempts for which a runner is probed at the same time, well below its limit of concurrent requests.
 const PROBES_MAX: usize = 16;
@@ -183,12 +183,12 @@ impl Clients {
         let probes = stream::iter(attempts).map(|attempt| {
             let client = client.clone();
             async move {
-                let answer = client.output(deadline(ASK_DEADLINE), attempt, 0, 0).await;
+                let answer = client.output(deadline(QUERY_DEADLINE), attempt, 0, 0).await;
                 answer.map(|answer| (answer != Err(Refusal::NoSuchAttempt)).then_some(attempt))
             }
         });
         let answers = probes.buffer_unordered(PROBES_MAX).try_collect::<Vec<_>>();
-        match tokio::time::timeout(ASK_DEADLINE, answers).await {
+        match tokio::time::timeout(QUERY_DEADLINE, answers).await {
             Ok(Ok(known)) => Ok(known.into_iter().flatten().collect()),
             Ok(Err(error)) => {
                 self.drop_client(node);
@@ -196,15 +196,17 @@ impl Clients {
             }
             Err(_) => {
                 self.drop_client(node);
-                Err(format!("no response within {ASK_DEADLINE:?}"))
+                Err(format!("no response within {QUERY_DEADLINE:?}"))
             }
         }
     }
 
     /// Asks a runner to end or report on some attempts, then for the list of everything that it runs.
-    pub(crate) async fn ask(&self, token: FencingToken, ask: &Ask) -> Result<Answer, AskFailure> {
-        let client =
-            self.get(&ask.node, &ask.address).await.map_err(|error| AskFailure::Other(error.to_string()))?;
+    pub(crate) async fn ask(&self, token: FencingToken, ask: &Query) -> Result<QueryResponse, QueryFailure> {
+        let client = self
+            .get(&ask.node, &ask.address)
+            .await
+            .map_err(|error| QueryFailure::Other(error.to_string()))?;
         if ask.probe {
             let answer = client.start(deadline(START_DEADLINE), padding(token));
             let answer = tokio::time::timeout(START_DEADLINE, answer).await;
@@ -215,20 +217,20 @@ impl Clients {
         let whole = async {
             let mut presences = Vec::with_capacity(ask.cancel.len() + ask.confirm.len());
             if !ask.cancel.is_empty() {
-                let answer = client.cancel(deadline(ASK_DEADLINE), token, ask.cancel.clone()).await;
+                let answer = client.cancel(deadline(QUERY_DEADLINE), token, ask.cancel.clone()).await;
                 pair(&mut presences, &ask.cancel, self.checked(&ask.node, answer)?)?;
             }
             if !ask.confirm.is_empty() {
-                let answer = client.confirm(deadline(ASK_DEADLINE), token, ask.confirm.clone()).await;
+                let answer = client.confirm(deadline(QUERY_DEADLINE), token, ask.confirm.clone()).await;
                 pair(&mut presences, &ask.confirm, self.checked(&ask.node, answer)?)?;
             }
-            let answer = client.inventory(deadline(ASK_DEADLINE), token).await;
+            let answer = client.inventory(deadline(QUERY_DEADLINE), token).await;
             let inventory = self.checked(&ask.node, answer)?;
-            Ok(Answer { presences, inventory })
+            Ok(QueryResponse { presences, inventory })
         };
-        tokio::time::timeout(ASK_DEADLINE, whole).await.unwrap_or_else(|_| {
+        tokio::time::timeout(QUERY_DEADLINE, whole).await.unwrap_or_else(|_| {
             self.drop_client(&ask.node);
-            Err(AskFailure::Other(format!("no response within {ASK_DEADLINE:?}")))
+            Err(QueryFailure::Other(format!("no response within {QUERY_DEADLINE:?}")))
         })
     }
 
@@ -236,14 +238,14 @@ impl Clients {
         &self,
         node: &NodeId,
         answer: Result<Result<T, Refusal>, tarpc::client::RpcError>,
-    ) -> Result<T, AskFailure> {
+    ) -> Result<T, QueryFailure> {
         match answer {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(Refusal::StaleToken { seen })) => Err(AskFailure::Stale(seen)),
-            Ok(Err(refusal)) => Err(AskFailure::Other(refusal.to_string())),
+            Ok(Err(Refusal::StaleToken { seen })) => Err(QueryFailure::Stale(seen)),
+            Ok(Err(refusal)) => Err(QueryFailure::Other(refusal.to_string())),
             Err(error) => {
                 self.drop_client(node);
-                Err(AskFailure::Other(error.to_string()))
+                Err(QueryFailure::Other(error.to_string()))
             }
         }
     }
@@ -284,7 +286,7 @@ fn padding(token: FencingToken) -> StartBatch {
 
 /// Reason why a runner did not answer a question.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AskFailure {
+pub(crate) enum QueryFailure {
     /// The runner knows a later leader, so this leader has been replaced.
     Stale(proto::Epoch),
     Other(String),
@@ -294,9 +296,9 @@ fn pair(
     into: &mut Vec<(AttemptId, Presence)>,
     attempts: &[AttemptId],
     presences: Vec<Presence>,
-) -> Result<(), AskFailure> {
+) -> Result<(), QueryFailure> {
     if attempts.len() != presences.len() {
-        return Err(AskFailure::Other("the runner returned the wrong number of results".to_owned()));
+        return Err(QueryFailure::Other("the runner returned the wrong number of results".to_owned()));
     }
     into.extend(attempts.iter().copied().zip(presences));
     Ok(())

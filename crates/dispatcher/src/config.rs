@@ -10,26 +10,11 @@ use promises::SharedLedger;
 use proto::NodeId;
 use proto::level::Levels;
 use proto::status::AbsentNode;
+use task_engine::OnFailure;
 use task_store::Retention;
 use tokio::sync::watch;
 
 use crate::metrics::Metrics;
-
-/// Hook for failed tasks: a command, and how often that command is retried.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OnFailure {
-    /// Shell command for failed tasks that name no command of their own. With none, nothing runs for these tasks.
-    pub command: Option<String>,
-    /// Number of times that a failed command is tried again. This also applies to commands that tasks name themselves.
-    pub retries: u32,
-}
-
-impl Default for OnFailure {
-    /// Returns the settings that apply when a node's configuration file contains none.
-    fn default() -> Self {
-        Self { command: None, retries: 5 }
-    }
-}
 
 /// Options of a dispatcher.
 #[derive(Clone, Debug)]

@@ -20,12 +20,15 @@ use coord::log::{BodyRef, Change};
 use failpoints::Failpoints;
 use futures::FutureExt;
 use lifecycle::StallDetector;
+use notices::FailureLog;
+use placement::{MemberInfo, Query, QueryResponse, StartResult};
 use proto::api::{ApiError, Submitted};
 use proto::change::Changes;
 use proto::status::LogLimit;
 use proto::task::TaskView;
 use proto::worker::ResultAccess;
 use proto::{AttemptId, FencingToken, NodeId};
+use task_engine::{Effect, Now, Rejection, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -38,15 +41,11 @@ use self::events::{Submissions, refuse};
 use self::progress::Progress;
 use self::purging::Purging;
 use self::workers::Syncs;
-use crate::attempt::{Answer, Ask, StartResult};
 use crate::changes::Journal;
-use crate::clients::{AskFailure, Clients};
-use crate::core::{Core, WorkerSync};
-use crate::effect::{Effect, Now};
+use crate::clients::{Clients, QueryFailure};
+use crate::core::Core;
 use crate::event::{Event, Reply, SyncReply, WaitReply, not_leading};
-use crate::failures::FailureLog;
-use crate::members::MemberInfo;
-use crate::metrics::{Metrics, Refusal};
+use crate::metrics::Metrics;
 use crate::storage::{Authority, BodyFailure, Failure, Log};
 use crate::watch::Watchers;
 
@@ -83,7 +82,7 @@ enum Done {
     Results(Box<WorkerSync>, SyncReply),
     Restore(Box<crate::event::Restore>, restore::RestoreReply),
     Started(NodeId, Vec<AttemptId>, StartResult),
-    Asked(Box<(Ask, Result<Answer, AskFailure>)>),
+    Queried(Box<(Query, Result<QueryResponse, QueryFailure>)>),
     BodyDeleted(Result<(), BodyFailure>),
     BodiesCollected(Result<usize, BodyFailure>),
 }
@@ -171,11 +170,11 @@ impl fmt::Debug for Driver {
 
 impl Driver {
     pub(crate) fn new(mut core: Core, parts: Parts) -> Self {
-        core.measure(parts.log.status(), parts.log.reserve());
+        core.engine.measure(parts.log.status(), parts.log.reserve());
         let log_failure = parts.log.failure();
         // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
         let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
-        let journal = Journal::new(parts.token.epoch, core.first_news());
+        let journal = Journal::new(parts.token.epoch, core.initial_feed());
         Self {
             progress: Progress::new(parts.clock.now()),
             core,
@@ -216,7 +215,7 @@ impl Driver {
         let until = tokio::time::Instant::now() + patience;
         let now = self.now();
         let members = self.parts.members.borrow_and_update().clone();
-        self.core.members(now, &members);
+        self.core.engine.members(now, &members);
         self.ask(now);
         while let Ok(Some(done)) = tokio::time::timeout_at(until, self.io.join_next()).await {
             let now = self.now();
@@ -260,7 +259,7 @@ impl Driver {
                     members_open = changed.is_ok();
                     let members = self.parts.members.borrow_and_update().clone();
                     let now = self.now();
-                    self.core.members(now, &members);
+                    self.core.engine.members(now, &members);
                 }
                 changed = self.log_failure.changed(), if failure_open => {
                     failure_open = changed.is_ok();
@@ -296,7 +295,7 @@ impl Driver {
 
     fn now(&mut self) -> Now {
         let now = Now { at: self.parts.clock.now(), wall_ms: self.parts.clock.wall().0 };
-        self.core.set_wall(now.wall_ms);
+        self.core.engine.set_wall(now.wall_ms);
         now
     }
 
@@ -354,12 +353,13 @@ impl Driver {
             self.break_off_bulks("ZooKeeper is rejecting writes");
         }
         if decides && self.unwritten.is_empty() {
-            self.run_schedules(now);
-            self.run_hooks(now);
-            self.advance_runs(now);
+            if self.core.controllers_are_due(now) {
+                self.with_room(|core, room| core.run_controllers(now, room));
+            }
             self.behind = self.advance_bulk(now);
             self.behind |= self.core.dispatch(now);
-            let left = self.core.next_rate_timer().map(|at| at.since(now.at)).filter(|left| *left < TICK);
+            let left =
+                self.core.engine.next_rate_timer().map(|at| at.since(now.at)).filter(|left| *left < TICK);
             self.rate_timer = left.map(|left| tokio::time::Instant::now() + left);
         }
         if effective {
@@ -369,10 +369,8 @@ impl Driver {
         self.respond_to_workers(now);
         self.write();
         // Tasks may just have finished, so that their hooks are due or their runs can continue.
-        self.behind |= decides
-            && self.unwritten.is_empty()
-            && (self.core.has_pending_hooks() || self.core.runs_are_due(now));
-        self.show_news(now);
+        self.behind |= decides && self.unwritten.is_empty() && self.core.has_follow_ups(now);
+        self.publish_feed(now);
     }
 
     fn tick(&mut self) {
@@ -390,7 +388,7 @@ impl Driver {
             self.measured_ms = self.measured_ms.min(now.wall_ms);
             if self.committed_ms >= due_ms || self.groups.is_empty() && self.unwritten.is_empty() {
                 self.measured_ms = now.wall_ms;
-                self.core.measure(self.parts.log.status(), self.parts.log.reserve());
+                self.core.engine.measure(self.parts.log.status(), self.parts.log.reserve());
             }
             let purges = self.purging.tick();
             if purges {
@@ -400,9 +398,9 @@ impl Driver {
         }
         let slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
         if !self.parts.lease.holds() || self.refusing.is_some() || slow {
-            self.core.suspend_fences(now);
+            self.core.engine.suspend_fences(now);
         } else if self.unwritten.is_empty() {
-            self.core.maintain_fences(now);
+            self.core.engine.maintain_fences(now);
         }
         self.expire_followers(now);
         self.drop_closed_syncs(now);
@@ -425,13 +423,13 @@ impl Driver {
                     return self.accept(now, tasks, reply);
                 }
                 let full = matches!(result, Err(BodyFailure::Full));
-                self.parts.metrics.refused(if full { Refusal::Log } else { Refusal::Busy }, tasks.len());
+                self.parts.metrics.refused(if full { Rejection::Log } else { Rejection::Busy }, tasks.len());
                 let bodies = tasks.into_iter().filter_map(|(_, body)| body);
                 let orphans: Vec<Release> =
                     bodies.map(|body| Release::Effect(Effect::DeleteBody(body))).collect();
                 self.held.extend(orphans);
                 let error = match result {
-                    Err(BodyFailure::Full) => self.core.log_is_full(),
+                    Err(BodyFailure::Full) => self.core.engine.log_is_full(),
                     Err(BodyFailure::Refused(why)) => ApiError::new(
                         proto::api::ApiErrorKind::Full,
                         format!("cannot store the payload: {why}; nothing was queued"),
@@ -450,16 +448,18 @@ impl Driver {
             }
             Done::Restore(request, reply) => self.finish_restore(now, *request, reply),
             Done::Started(node, attempts, result) => {
-                if let Err(seen) = self.core.started(now, &node, attempts, result) {
+                if let Err(seen) = self.core.engine.started(now, &node, attempts, result) {
                     self.fail(format!("node {node} reported a newer leader (epoch {seen})"));
                 }
             }
-            Done::Asked(asked) => match *asked {
-                (ask, Err(AskFailure::Stale(seen))) => {
+            Done::Queried(asked) => match *asked {
+                (ask, Err(QueryFailure::Stale(seen))) => {
                     self.fail(format!("node {} reported a newer leader (epoch {seen})", ask.node));
                 }
-                (ask, Err(AskFailure::Other(reason))) => self.core.asked(now, ask, Err(reason)),
-                (ask, Ok(answer)) => self.core.asked(now, ask, Ok(answer)),
+                (ask, Err(QueryFailure::Other(reason))) => {
+                    self.core.engine.query_finished(now, ask, Err(reason))
+                }
+                (ask, Ok(answer)) => self.core.engine.query_finished(now, ask, Ok(answer)),
             },
             Done::BodyDeleted(Err(error)) | Done::BodiesCollected(Err(error)) => {
                 tracing::warn!(%error, "cannot remove unreferenced payloads from the task log; the next leader will retry");
@@ -477,7 +477,7 @@ impl Driver {
             let (clients, log) = (Arc::clone(&self.parts.clients), Arc::clone(&self.parts.log));
             let (lease, token) = (Arc::clone(&self.parts.lease), self.parts.token);
             let node = batch.node.clone();
-            let probe = self.core.reuses_outcomes(&node);
+            let probe = self.core.engine.reuses_outcomes(&node);
             let attempts = batch.starts.iter().map(|(start, _)| start.attempt).collect();
             self.spawn("a start request", async move {
                 let result = clients.start(token, &*lease, &*log, batch, probe).await;
@@ -488,11 +488,11 @@ impl Driver {
 
     /// Sends runners the questions that can be asked now.
     fn ask(&mut self, now: Now) {
-        for ask in self.core.next_asks(now) {
+        for ask in self.core.engine.next_queries(now) {
             let (clients, token) = (Arc::clone(&self.parts.clients), self.parts.token);
             self.spawn("a runner query", async move {
                 let answer = clients.ask(token, &ask).await;
-                Done::Asked(Box::new((ask, answer)))
+                Done::Queried(Box::new((ask, answer)))
             });
         }
     }
@@ -511,7 +511,7 @@ impl Driver {
         }
         if !self.broken {
             let now = self.now();
-            self.core.save_fences(now);
+            self.core.engine.save_fences(now);
             self.write();
         }
         let until = tokio::time::Instant::now() + FLUSH;

@@ -20,12 +20,11 @@ use proto::status::{FenceStatus, LogLimit, LogStatus};
 use proto::task::{TaskState, TaskView};
 use proto::worker::{ResultAccess, SyncResponse, WaitResponse, WorkerList};
 use proto::{AttemptId, NodeId, TaskId};
+use task_engine::{InStart, InView, Incomplete, RestoreOptions, Unmet, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::bodies::{InBatch, InStart, InView, Incomplete};
-use crate::core::{
-    Configuration, Examined, Gauges, Located, RestoreOptions, RunnerSeen, Step, Unmet, WorkerSync,
-};
+use crate::bodies::InBatch;
+use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step};
 
 pub(crate) type Reply<T> = oneshot::Sender<T>;
 pub(crate) type SyncReply = Reply<Result<Incomplete<SyncResponse, InStart>, ApiError>>;

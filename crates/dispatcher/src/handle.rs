@@ -21,12 +21,13 @@ use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use proto::status::{FenceStatus, LogStatus};
 use proto::task::{TaskSpec, TaskState, TaskView};
 use proto::{AttemptId, NodeId, TaskId};
+use task_engine::Unmet;
 use task_store::{Fingerprint, unique_key};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::clients::Clients;
-use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step, Unmet};
+use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step};
 use crate::event::{Event, not_leading};
 use crate::storage::Log;
 
@@ -142,7 +143,8 @@ impl Handle {
     /// # Errors
     /// No task or several tasks match `id`, or this node is not the leader.
     pub async fn show(&self, id: String) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Show(id, reply)).await?.read(&self.log).await
+        let view = self.ask(CALL_DEADLINE, |reply| Event::Show(id, reply)).await?;
+        crate::bodies::read_view(view, &self.log).await
     }
 
     /// Returns whether each submission differs from the existing task with its ID, or `None` where that is unknown.

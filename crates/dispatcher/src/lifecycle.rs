@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::{Fence, millis};
 use failpoints::Bug;
 use lifecycle::{Ended, OwnerLoop, Progress};
+use placement::MemberInfo;
 use proto::{Epoch, ScheduleId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_engine::{FRESH_HEARTBEATS, Now, Settings};
 use task_store::Database;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::{Clients, Runners};
 use crate::config::Config;
-use crate::core::{Core, FRESH_HEARTBEATS, Settings};
+use crate::core::Core;
 use crate::driver::{Driver, EVENTS_MAX, Parts};
-use crate::effect::Now;
-use crate::fence::{Fence, millis};
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
-use crate::members::MemberInfo;
 use crate::storage::{Authority, Opened, Storage};
 
 /// Time for which a new leader waits for the members to report what they run. Later answers are handled while it already serves.
@@ -103,7 +103,7 @@ fn forget_last_ticks(db: &mut Database, epoch: Epoch) {
 }
 
 /// Injects a bug for tests: the fences of silent runners start again.
-fn forget_revocations(db: &mut Database) {
+fn prune_revocations(db: &mut Database) {
     let extended = db.meta().extended().map(|(node, right)| (node.clone(), millis(right))).collect();
     db.set_fences(millis(db.meta().usual()), extended, Vec::new());
 }
@@ -133,7 +133,7 @@ async fn begin(
         forget_last_ticks(&mut db, token.epoch);
     }
     if config.failpoints.injects(Bug::RestartFence) {
-        forget_revocations(&mut db);
+        prune_revocations(&mut db);
     }
     db.granted(config.fence_after);
     if db.is_dirty() {
@@ -164,7 +164,6 @@ async fn begin(
         on_failure: config.on_failure.clone(),
         levels: config.levels.clone(),
         absent: config.absent.clone(),
-        metrics: config.metrics.clone(),
         failpoints: config.failpoints.clone(),
     };
     let now = Now { at: config.clock.now(), wall_ms: config.clock.wall().0 };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use instruments::{ByName, ByValue, Counter, Durations, Registry, Value};
 use proto::task::TaskState;
+use task_engine::Rejection;
 use task_store::{Tally, TickTally};
 
 /// Number of kinds of tasks that are counted apart, besides those that this node runs.
@@ -41,31 +42,26 @@ impl Value for Final {
     }
 }
 
-/// Reasons why a submitted task was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
-    Invalid,
-    /// As many tasks wait or run as may.
-    Queue,
-    /// The quota of the task's kind is used up.
-    Quota,
-    /// The task log's budget is used up.
-    Log,
-    /// ZooKeeper takes no writes, or too many large payloads are being written.
-    Busy,
-}
+struct Rejected(Rejection);
 
-impl Value for Refusal {
+impl Value for Rejected {
     const LABEL: &'static str = "reason";
-    const ALL: &'static [Self] = &[Self::Invalid, Self::Queue, Self::Quota, Self::Log, Self::Busy];
+    const ALL: &'static [Self] = &[
+        Self(Rejection::Invalid),
+        Self(Rejection::Queue),
+        Self(Rejection::Quota),
+        Self(Rejection::Log),
+        Self(Rejection::Busy),
+    ];
 
     fn name(self) -> &'static str {
         match self {
-            Self::Invalid => "invalid",
-            Self::Queue => "queue",
-            Self::Quota => "quota",
-            Self::Log => "log",
-            Self::Busy => "busy",
+            Self(Rejection::Invalid) => "invalid",
+            Self(Rejection::Queue) => "queue",
+            Self(Rejection::Quota) => "quota",
+            Self(Rejection::Log) => "log",
+            Self(Rejection::Busy) => "busy",
         }
     }
 }
@@ -97,7 +93,7 @@ impl Value for TickOutcome {
 #[derive(Clone, Debug)]
 pub struct Metrics {
     accepted: Counter,
-    refused: ByValue<Refusal>,
+    refused: ByValue<Rejected>,
     ended: ByName<ByValue<Final>>,
     attempts_failed: ByName<Counter>,
     start_delay: Durations,
@@ -145,8 +141,8 @@ impl Metrics {
         registry.register("schedule_ticks", help, self.ticks.clone());
     }
 
-    pub(crate) fn refused(&self, reason: Refusal, tasks: usize) {
-        self.refused.of(reason).inc_by(tasks as u64);
+    pub(crate) fn refused(&self, reason: Rejection, tasks: usize) {
+        self.refused.of(Rejected(reason)).inc_by(tasks as u64);
     }
 
     /// Counts what has committed.

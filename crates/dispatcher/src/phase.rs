@@ -16,9 +16,9 @@ pub(crate) mod machine {
     use crate::fenced_log::FencedLog;
     use crate::handle::Handle;
     use crate::lifecycle::{Inputs, Loop, RecoverFailure, Report, recover, stop, unwind};
-    use crate::members::MemberInfo;
     use crate::standby::Standby;
     use crate::storage::{Authority, Storage};
+    use placement::MemberInfo;
 
     /// The part of the leader that assigns tasks to nodes, for one term of leadership. `P` is its phase.
     #[machine(initial = Recovering, terminal = [Stopped])]

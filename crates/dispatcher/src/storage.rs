@@ -46,7 +46,7 @@ pub enum BodyFailure {
     #[error("the task log budget is exhausted")]
     Full,
     /// The payload does not exist or is damaged, so trying again does not help.
-    #[error("the payload is no longer in the task log")]
+    #[error("{}", task_store::EndCause::PayloadMissing.as_str())]
     Missing,
     /// ZooKeeper does not accept the payload, for this reason.
     #[error("{0}")]

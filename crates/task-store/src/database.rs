@@ -48,12 +48,12 @@ use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
 use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
-use crate::moved::Moved;
 use crate::record::{Key, Meta, Schedule, Task};
 use crate::shares::EvictionQueue;
 use crate::tally::Tally;
 
 pub use self::accounts::Balance;
+pub use self::events::{EventCursor, MissedTicks, TaskEvent};
 pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
 pub use self::settings::Settings;
@@ -91,14 +91,9 @@ pub struct Database {
     keys_buried: Vec<(u128, u64)>,
     /// The present wall-clock time, in milliseconds since 1970.
     wall_ms: u64,
-    /// Tasks that have finished since the last [`take_ended`](Self::take_ended), with their final state.
-    ended: Vec<(TaskId, TaskState)>,
-    /// Tasks that failed since the last [`take_failed`](Self::take_failed).
-    failed: BTreeSet<TaskId>,
-    /// Tasks that have finished since the last [`take_concluded`](Self::take_concluded). `None` while the caller has no use for them.
-    concluded: Option<Vec<TaskId>>,
-    /// Changes of tasks' states since the last [`take_moved`](Self::take_moved), each with its Unix time in milliseconds.
-    moved: Vec<(u64, Moved)>,
+    /// The events after `discarded`.
+    events: Vec<TaskEvent>,
+    discarded: EventCursor,
     /// True if the configuration has a command to run after failures of tasks that name no command of their own.
     hook_for_all: bool,
     order_next: u64,

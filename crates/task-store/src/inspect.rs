@@ -40,7 +40,7 @@ impl Inspected {
     /// Returns the task's state, if the record is a task.
     pub fn state(&self) -> Option<TaskState> {
         match &self.0 {
-            Record::Task(task) => Some(task.state),
+            Record::Task(task) => Some(task.state()),
             _ => None,
         }
     }
@@ -57,7 +57,7 @@ impl Inspected {
     /// Returns the time for which an attempt may run beyond the [fence](Self::fence), if the record is a task that may be running.
     pub fn tolerance(&self) -> Option<Duration> {
         let Record::Task(task) = &self.0 else { return None };
-        let may_run = !task.state.is_final() || task.attempts.iter().any(|attempt| attempt.end.is_none());
+        let may_run = !task.state().is_final() || task.attempts.iter().any(|attempt| attempt.end.is_none());
         may_run.then(|| task.tolerance())
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  task log ──replay, apply──▶ Database ──take_changes──▶ task log
 //!                               ▲    │
-//!     insert, change, expire ───┘    └──▶ queries; take_ended, take_failed, take_moved, take_tally
+//!     insert, change, expire ───┘    └──▶ queries; read_events, take_tally
 //! ```
 //!
 //! The leader's dispatcher modifies a [`Database`] and appends its changes to the log. A standby follows the log with
@@ -16,6 +16,7 @@
 //!   replaying it at once.
 //! - Stored tasks and schedules are modified only through the database, which updates its indices and marks the record to be
 //!   written. The revision of a key grows with every change, also across its deletion and across terms of leadership.
+//! - The state of a task changes only in [`Task::transition`].
 //! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as handled,
 //!   and the final state and idempotency key of a purged task precede its tombstone.
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
@@ -37,14 +38,15 @@
 
 mod record;
 pub use record::{
-    Account, Fingerprint, LOST_BY_WORKER, Meta, NEVER_STARTED, Owner, RELEASED_BY_WORKER, Returned,
-    Revocation, RunRecord, SNOOZED, Schedule, ScheduleProgress, Spared, Task, Unreadable, boot_task,
-    hook_key, hook_of, hook_task, node_key, record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
+    Account, EndCause, Fingerprint, Meta, Owner, Returned, Revocation, RunRecord, Schedule, ScheduleProgress,
+    Spared, Task, Transition, Unreadable, boot_task, has_own_hook, hook_key, hook_of, hook_task, node_key,
+    record_bytes, rules_bytes, schedule_key, tick_task, unique_key,
 };
 
 mod database;
 pub use database::{
-    Backlog, Balance, Cursor, Database, FRESH, INPUTS_MAX, READER, Selection, Settings, Used, WAITER,
+    Backlog, Balance, Cursor, Database, EventCursor, FRESH, INPUTS_MAX, MissedTicks, READER, Selection,
+    Settings, TaskEvent, Used, WAITER,
 };
 
 mod retention;

@@ -32,7 +32,7 @@ impl Moved {
             last: task.id,
             count: 1,
             from,
-            to: task.state,
+            to: task.state(),
             attempt: task.attempt_count,
             alike: alike(task),
         }

@@ -3,6 +3,7 @@
 mod account;
 mod charge;
 mod compact;
+mod end_cause;
 mod entry;
 mod failure;
 mod final_states;
@@ -15,7 +16,6 @@ mod page;
 mod queries;
 #[cfg(test)]
 mod released;
-mod restored;
 mod returned;
 mod run;
 mod schedule;
@@ -30,25 +30,23 @@ use serde::{Deserialize, Serialize};
 
 pub use self::account::Account;
 pub(crate) use self::charge::{Charge, Use};
+pub use self::end_cause::EndCause;
 pub use self::entry::Owner;
 pub(crate) use self::entry::{Part, part_key, part_number};
-pub use self::failure::SNOOZED;
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
 pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;
-pub use self::hook::{hook_key, hook_of};
+pub use self::hook::{has_own_hook, hook_key, hook_of};
 pub use self::keys::{boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
 pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
 pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
-pub use self::queries::NEVER_STARTED;
 pub use self::returned::Returned;
 pub use self::run::RunRecord;
 pub use self::schedule::{Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
-pub use self::task::{Spared, Task};
-pub use self::trimming::{LOST_BY_WORKER, RELEASED_BY_WORKER};
+pub use self::task::{Spared, Task, Transition};
 
 /// Key of the [`Meta`] record in the log. No task has this id.
 pub(crate) const META_KEY: u128 = 0;

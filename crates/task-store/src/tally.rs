@@ -44,7 +44,7 @@ impl Tally {
 
     pub(crate) fn count_accepted(&mut self, task: &Task) {
         self.accepted += 1;
-        if task.state.is_final() {
+        if task.state().is_final() {
             self.count_ended(task);
         }
     }
@@ -52,13 +52,13 @@ impl Tally {
     pub(crate) fn count_ended(&mut self, task: &Task) {
         // The kind is copied once per tally, not once per task.
         if let Some(states) = self.ended.get_mut(&task.spec.kind) {
-            *states.entry(task.state).or_default() += 1;
+            *states.entry(task.state()).or_default() += 1;
         } else {
-            self.ended.insert(task.spec.kind.clone(), BTreeMap::from([(task.state, 1)]));
+            self.ended.insert(task.spec.kind.clone(), BTreeMap::from([(task.state(), 1)]));
         }
         if let Some(origin) = task.spec.origin.as_deref().filter(|origin| !origin.triggered) {
             let ticks = self.ticks.entry(origin.schedule.clone()).or_default();
-            if task.state == TaskState::Succeeded {
+            if task.state() == TaskState::Succeeded {
                 ticks.succeeded += 1;
             } else {
                 ticks.failed += 1;

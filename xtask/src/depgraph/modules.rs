@@ -1,4 +1,4 @@
-//! Finds import cycles among the top-level modules of a crate.
+//! Finds import cycles among the top-level modules of a crate, and limits the size of the dispatcher's crates.
 //!
 //! The check reads the source text, starting at `lib.rs`. Every `crate::` or `super::` path that leaves a top-level module is an
 //! import; a name that `lib.rs` re-exports counts for the module that it comes from. Comments, literals and `#[cfg(test)]` items
@@ -13,7 +13,20 @@ use super::tokens::tokens;
 use crate::workspace::Package;
 
 /// Crates whose top-level modules must not form a cycle.
-const ACYCLIC: [&str; 6] = ["audit", "diagnosis", "dispatcher", "node", "node-config", "task-store"];
+const ACYCLIC: [&str; 9] = [
+    "attempts",
+    "audit",
+    "diagnosis",
+    "dispatcher",
+    "node",
+    "node-config",
+    "placement",
+    "task-engine",
+    "task-store",
+];
+
+/// Upper bound on the lines of each of the dispatcher's crates, including comments and excluding test modules.
+const PRODUCT_LINES_MAX: usize = 8_000;
 
 /// The attribute of test code, as tokens.
 const CFG_TEST: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
@@ -24,15 +37,32 @@ type Read<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The modules that each top-level module imports.
 type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Describes the cycles in those of `packages` that must have none.
+/// Describes the cycles in those of `packages` that must have none, and the crates that are too large.
 pub(super) fn violations(packages: &[Package]) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    for Package { name, folder, .. } in packages.iter().filter(|package| ACYCLIC.contains(&&*package.name)) {
+    for Package { name, folder, .. } in packages {
         let read = |file: &str| fs::read_to_string(folder.join("src").join(file)).ok();
-        let cycles = cycles(&read).with_context(|| format!("failed to read the modules of {name}"))?;
-        found.extend(cycles.iter().map(|cycle| format!("{name}: its modules form a cycle: {cycle}")));
+        let context = || format!("failed to read the modules of {name}");
+        if ACYCLIC.contains(&&**name) {
+            let cycles = cycles(&read).with_context(context)?;
+            found.extend(cycles.iter().map(|cycle| format!("{name}: its modules form a cycle: {cycle}")));
+        }
+        if super::layer(name).is_some() {
+            let lines = product_lines(&read).with_context(context)?;
+            if lines > PRODUCT_LINES_MAX {
+                found.push(format!(
+                    "{name}: {lines} product lines (limit {PRODUCT_LINES_MAX}); split the crate"
+                ));
+            }
+        }
     }
     Ok(found)
+}
+
+fn product_lines(read: Read<'_>) -> Result<usize> {
+    let mut imports = Imports::default();
+    imports.scan_file(read, &[])?;
+    Ok(imports.lines)
 }
 
 /// Returns the shortest cycle through each top-level module that is part of one, as `a -> b -> a`.
@@ -72,6 +102,8 @@ struct Imports {
     used: BTreeMap<String, BTreeSet<String>>,
     /// The module from which the crate root imports each name.
     origins: BTreeMap<String, String>,
+    /// The number of lines that were scanned, without the test module at the end of each file.
+    lines: usize,
 }
 
 impl Imports {
@@ -88,6 +120,7 @@ impl Imports {
         let path = if module.is_empty() { "lib".to_owned() } else { module.join("/") };
         let text = read(&format!("{path}.rs")).or_else(|| read(&format!("{path}/mod.rs")));
         let text = text.with_context(|| format!("neither {path}.rs nor {path}/mod.rs can be read"))?;
+        self.lines += text.split("#[cfg(test)]\nmod tests {").take(1).flat_map(str::lines).count();
         self.scan(read, module, &tokens(&text))
     }
 
@@ -222,5 +255,17 @@ mod tests {
     fn a_missing_file_is_an_error() {
         let error = cycles(&|file| (file == "lib.rs").then(|| "mod a;".to_owned())).unwrap_err();
         assert_eq!(error.to_string(), "neither a.rs nor a/mod.rs can be read");
+    }
+
+    #[test]
+    fn tests_are_not_product_lines() {
+        let read = |file: &str| {
+            let text = match file {
+                "lib.rs" => "mod a;\n#[cfg(test)]\nmod tests;\n",
+                _ => "// Comment\nfn f() {}\n#[cfg(test)]\nmod tests {\n}\n",
+            };
+            Some(text.to_owned())
+        };
+        assert_eq!(product_lines(&read).unwrap(), 5);
     }
 }

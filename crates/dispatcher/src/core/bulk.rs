@@ -1,27 +1,23 @@
 //! Requests for all tasks that match a filter. They are carried out in slices, between which the owner loop does everything else.
 //!
 //! A request first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
-//! that changes in between is looked at again when its turn comes.
+//! that changes in between is examined again when its turn comes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, omit, reason, reject};
 use proto::failures::{GroupAction, GroupScope};
-use proto::level;
 use proto::operate::Said;
 use proto::permit::Permit;
 use proto::task::TaskState;
+use proto::{TaskId, level};
+use task_engine::{Now, Unmet, deferral, stamp};
 use task_store::{Cursor, Database, Task};
 use text::count;
 
-use super::operations::stamp;
-use super::requeue::Unmet;
-use super::restore::deferral;
-use super::{Core, failure_groups};
-use crate::effect::Now;
+use super::Core;
 
 /// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
 const SLICE: usize = 1_000;
@@ -51,7 +47,7 @@ pub(crate) struct Bulk {
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Looks for tasks behind this one.
+    /// Searches for tasks behind this one.
     Search(Option<Cursor>),
     Act,
 }
@@ -74,7 +70,7 @@ impl Bulk {
         scope: GroupScope,
     ) -> Result<Self, ApiError> {
         if let Some(said) = &scope.acknowledge {
-            core.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
+            core.engine.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
             stamp(now, said.clone())?;
         }
         // The caller was authorized for the tasks that match the filter, so the request must not reach any others.
@@ -88,9 +84,9 @@ impl Bulk {
     }
 
     fn start(core: &Core, now: Now, order: BulkOrder, unmet: Unmet, states: BTreeSet<TaskState>) -> Self {
-        let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db.newest_ms()));
+        let as_of_ms = order.as_of_ms.unwrap_or_else(|| now.wall_ms.max(core.db().newest_ms()));
         let mut done = BulkDone { as_of_ms, ..BulkDone::default() };
-        if order.action == BulkAction::Retry && states.iter().any(|state| core.db.has_discarded(*state)) {
+        if order.action == BulkAction::Retry && states.iter().any(|state| core.db().has_discarded(*state)) {
             done.warnings.push(
                 "retention has purged tasks that may have matched, and the leader has no archive".to_owned(),
             );
@@ -144,13 +140,9 @@ impl Bulk {
             BulkAction::Retry => task.finished_ms,
         };
         let is_selected = match &self.scope {
-            Some(scope) => failure_groups::matches(
-                db,
-                task,
-                scope,
-                GroupAction::of(&self.order, scope),
-                self.done.as_of_ms,
-            ),
+            Some(scope) => {
+                is_in_group(db, task, scope, GroupAction::of(&self.order, scope), self.done.as_of_ms)
+            }
             None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms),
         };
         is_selected && self.matches_owner(task)
@@ -168,7 +160,7 @@ impl Bulk {
 }
 
 impl Core {
-    /// Carries out the next slice of a request. Returns the answer once everything is done.
+    /// Carries out the next slice of a request. Returns the response once everything is done.
     pub(crate) fn advance(&mut self, now: Now, bulk: &mut Bulk) -> Option<Result<BulkDone, ApiError>> {
         match bulk.stage {
             Stage::Search(after) => self.search(bulk, after),
@@ -181,9 +173,10 @@ impl Core {
                         BulkAction::Retry => self.next_to_retry(&mut bulk.found),
                     };
                     let Some((_, id)) = next else { return Some(Ok(self.conclude(bulk))) };
-                    let from = self.db.get(id).map_or(u64::MAX, Task::dependents_from);
+                    let from = self.db().get(id).map_or(u64::MAX, Task::dependents_from);
                     bulk.dependents_from = bulk.dependents_from.min(from);
                     self.apply(now, bulk, id);
+                    self.runs.observe(&mut self.engine.control());
                 }
                 None
             }
@@ -193,10 +186,10 @@ impl Core {
     /// Removes the oldest task from `found`, or a dependency of it that has a later position because it was restored.
     fn next_to_retry(&self, found: &mut BTreeMap<u64, TaskId>) -> Option<(u64, TaskId)> {
         let dependency = |order: &u64| {
-            let after = &self.db.get(*found.get(order)?)?.spec.rules().after;
+            let after = &self.db().get(*found.get(order)?)?.spec.rules().after;
             after
                 .iter()
-                .filter_map(|it| self.db.get(it.task))
+                .filter_map(|it| self.db().get(it.task))
                 .map(Task::order)
                 .find(|it| found.contains_key(it))
         };
@@ -207,7 +200,7 @@ impl Core {
 
     fn conclude(&self, bulk: &mut Bulk) -> BulkDone {
         if !bulk.retried.is_empty() {
-            let tasks = self.with_cancelled_dependents(&bulk.retried, bulk.dependents_from);
+            let tasks = self.engine.with_cancelled_dependents(&bulk.retried, bulk.dependents_from);
             bulk.done.with_cancelled_dependents = tasks.into_iter().take(REFUSED_MAX).collect();
         }
         std::mem::take(&mut bulk.done)
@@ -220,15 +213,15 @@ impl Core {
         let cancelled_group = bulk.cancelled_group();
         // A search of the history would skip the unfinished tasks of a failure group.
         let filter = ListFilter { history: false, ..bulk.order.filter.clone() };
-        let next = self.db.search(&filter, &bulk.states, after, |task| {
-            if !bulk.matches(&self.db, task) {
+        let next = self.db().search(&filter, &bulk.states, after, |task| {
+            if !bulk.matches(self.db(), task) {
                 let is_member =
-                    cancelled_group.is_some_and(|group| self.db.failure_group(task) == Some(group));
+                    cancelled_group.is_some_and(|group| self.db().failure_group(task) == Some(group));
                 joined += u64::from(is_member && bulk.matches_owner(task));
                 return;
             }
             // A step is retried through its run.
-            if task.step_of().is_some() && task.state.is_final() {
+            if task.step_of().is_some() && task.state().is_final() {
                 steps += 1;
             } else {
                 matched += 1;
@@ -262,47 +255,49 @@ impl Core {
     }
 
     fn apply(&mut self, now: Now, bulk: &mut Bulk, id: TaskId) {
-        if bulk.scope.is_some() && !self.db.get(id).is_some_and(|task| bulk.matches(&self.db, task)) {
+        if bulk.scope.is_some() && !self.db().get(id).is_some_and(|task| bulk.matches(self.db(), task)) {
             return omit(&mut bulk.done, reason::CHANGED, 1);
         }
-        if let Some(task) = self.db.get(id).filter(|_| bulk.order.filter.history)
+        if let Some(task) = self.db().get(id).filter(|_| bulk.order.filter.history)
             && bulk.order.action == BulkAction::Retry
-            && task.state.is_final()
+            && task.state().is_final()
         {
             let deferred =
                 task.spec.rules().after.iter().map(|it| it.task).find(|it| bulk.deferred.contains(it));
-            if let Some(dependency) = deferred.or_else(|| self.restorable_dependency(task)) {
+            if let Some(dependency) = deferred.or_else(|| self.engine.restorable_dependency(task)) {
                 bulk.deferred.insert(id);
                 return reject(&mut bulk.done, id, deferral(dependency));
             }
         }
         // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.
-        let run = self.db.get(id).and_then(|task| self.db.run_of(task));
+        let run = self.db().get(id).and_then(|task| self.db().run_of(task));
         if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
-            self.stop_run(now, run.id(), false);
+            self.engine.stop_run(now, run.id(), false);
         }
-        let permit = bulk.permit.as_deref().zip(self.db.get(id));
+        let permit = bulk.permit.as_deref().zip(self.db().get(id));
         let authorized =
             permit.map_or(Ok(()), |(permit, task)| task_spec::authorize::retry(permit, &task.spec));
         let result = match bulk.order.action {
             BulkAction::Retry if authorized.is_err() => authorized,
             _ if let Some(GroupScope { acknowledge: Some(said), .. }) = &bulk.scope => {
                 let said = Said { at_ms: now.wall_ms, ..said.clone() };
-                self.db.change(id, |task| task.acknowledged = Some(Box::new(said)));
+                self.engine.set_acknowledged(id, said);
                 Ok(())
             }
             BulkAction::Retry
-                if bulk.scope.is_some() && self.db.state_of(id) == Some(TaskState::Retrying) =>
+                if bulk.scope.is_some() && self.db().state_of(id) == Some(TaskState::Retrying) =>
             {
-                self.end_backoff(now, id);
+                self.engine.end_backoff(now, id);
                 Ok(())
             }
             // Once more would declare that nothing of it runs.
-            BulkAction::Cancel if self.db.get(id).is_some_and(|it| it.state == TaskState::Cancelling) => {
+            BulkAction::Cancel if self.db().get(id).is_some_and(|it| it.state() == TaskState::Cancelling) => {
                 Ok(())
             }
-            BulkAction::Cancel => self.cancel_task(now, id),
-            BulkAction::Retry => self.retry_task(now, id, bulk.unmet).map(|()| _ = bulk.retried.insert(id)),
+            BulkAction::Cancel => self.engine.cancel_task(now, id),
+            BulkAction::Retry => {
+                self.engine.retry_task(now, id, bulk.unmet).map(|()| _ = bulk.retried.insert(id))
+            }
         };
         match result {
             Ok(()) => bulk.done.done += 1,
@@ -340,4 +335,26 @@ fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>
     } else {
         asked
     })
+}
+
+/// Returns true if an action that was counted at `as_of_ms` applies to the task.
+///
+/// Tasks keep failing while an operator confirms the count. Those that joined the group since then do not match, and a repeated
+/// request does not retry a task that has failed again.
+pub(super) fn is_in_group(
+    db: &Database,
+    task: &Task,
+    scope: &GroupScope,
+    action: GroupAction,
+    as_of_ms: u64,
+) -> bool {
+    let failed_ms = match action {
+        GroupAction::Cancel => db.failing_since_ms(task),
+        GroupAction::Retry | GroupAction::Acknowledge => {
+            task.finished_ms.or_else(|| task.attempts.last()?.ended_ms)
+        }
+    };
+    action.applies_to(task.state())
+        && failed_ms.unwrap_or(task.submitted_ms) < as_of_ms
+        && db.failure_group(task) == Some(scope.id.digest)
 }

@@ -1,33 +1,29 @@
 //! The cluster's configuration: brings schedules, quotas, jobs and notification routes in line with one of its revisions.
 //!
-//! A turn adds or changes a limited number of schedules, so that the leader serves others meanwhile. A record of the revision is written behind everything else, so that a leader that finds an
-//! earlier one repeats the whole. Repeating changes nothing: what is as the revision says stays as it is, with its progress.
+//! A turn adds or changes a limited number of schedules, so that the leader serves others meanwhile. A record of the revision is
+//! written after everything else, so that a leader that finds an earlier one repeats the whole. Repeating changes nothing: what is
+//! as the revision says stays as it is, with its progress.
 //!
 //! Records of schedules and quotas have a mark if they came with the configuration. Only these are removed once it lacks them.
 
 use std::collections::BTreeMap;
 
-use cron::Ticks;
-use proto::ScheduleId;
 use proto::api::ApiError;
 use proto::config::{
     ConfigRevision, PlannedSchedule, PresentQuota, PresentSchedule, PresentWorkload, Workload,
 };
 use proto::level;
 use proto::operate::{Quota, SETTINGS_MAX};
-use proto::schedule::{SCHEDULES_MAX, ScheduleName, ScheduleOrder, ScheduleSpec};
-use proto::task::ExecPayload;
-use rand::RngExt;
-use task_store::{Schedule, schedule_key};
+use proto::schedule::{SCHEDULES_MAX, ScheduleName};
+use schedules::{is_same, schedule_bytes};
+use task_engine::{Now, log_full};
 
 use super::Core;
-use super::schedules::{invalid, schedule_bytes};
-use crate::effect::Now;
 
 /// Number of schedules that one turn adds or changes.
 const CHANGED_MAX: usize = 200;
 
-/// Number of schedules that could not be added or changed after which a turn gives up.
+/// Number of schedules that could not be added or changed after which a turn stops.
 const PROBLEMS_MAX: usize = 100;
 
 /// The workload of a revision of the cluster's configuration.
@@ -40,7 +36,7 @@ pub struct Configuration {
     /// The schedules, quotas, jobs and notification routes.
     pub workload: Workload,
     /// True if everything is compared again although it was already in line with this revision once. This reverts what was changed
-    /// by hand since.
+    /// manually since.
     pub again: bool,
 }
 
@@ -49,7 +45,7 @@ pub struct Configuration {
 pub struct Examined {
     /// What exists now.
     pub present: PresentWorkload,
-    /// Reasons why this leader would refuse the workload, one line each.
+    /// Reasons why this leader would reject the workload, one line each.
     pub refusals: Vec<String>,
     /// What is allowed and perhaps not intended, one line each.
     pub notes: Vec<String>,
@@ -72,13 +68,13 @@ impl Core {
     /// The cluster's feature level does not allow a configuration with schedules or quotas.
     pub(crate) fn examine_workload(&self, workload: &Workload, room: u64) -> Result<Examined, ApiError> {
         if !workload.is_empty() {
-            self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+            self.engine.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
         }
         self.check_workload_level(workload)?;
-        let (refusals, mut bytes) = self.examine_jobs(&workload.jobs);
+        let (refusals, mut bytes) = runs::examine_jobs(&self.engine, &workload.jobs);
         let mut examined = Examined { refusals, ..Examined::default() };
         for schedule in self
-            .db
+            .db()
             .schedules_after(None)
             .filter(|it| !it.configured && !workload.schedules.contains_key(it.name()))
         {
@@ -90,10 +86,10 @@ impl Core {
             }
         }
         for (name, PlannedSchedule { spec, paused }) in &workload.schedules {
-            let before = self.db.schedule(name);
+            let before = self.db().schedule(name);
             if before.is_none_or(|before| !is_same(&before.spec, spec)) {
                 bytes = bytes.saturating_add(schedule_bytes(spec));
-                if let Err(error) = self.check_schedule_task(spec) {
+                if let Err(error) = schedules::check_schedule_task(&self.engine, spec) {
                     examined.refusals.push(format!("schedule.{name}: {}", error.message));
                 }
             }
@@ -105,12 +101,12 @@ impl Core {
                 examined.notes.push(note);
             }
         }
-        if bytes > self.definition_room(room) {
-            examined.refusals.push(super::requests::full().message);
+        if bytes > self.engine.definition_room(room) {
+            examined.refusals.push(log_full().message);
         }
         examined.refusals.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
-            if let Some(kinds) = self.fleet.kinds_without(kind) {
+            if let Some(kinds) = self.engine.fleet().kinds_without(kind) {
                 let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
                 examined.notes.push(format!(
                     "quota.{kind}: no node runs tasks of this kind (available kinds: {kinds})"
@@ -118,13 +114,13 @@ impl Core {
             }
         }
         let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
-        let schedules = self.db.schedules_after(None);
+        let schedules = self.db().schedules_after(None);
         let schedules = schedules.filter(|schedule| schedule.configured || wanted(schedule.name()));
         let schedules = schedules.map(|schedule| {
             let (spec, paused, configured) = (schedule.spec.clone(), schedule.paused, schedule.configured);
             (schedule.name().clone(), PresentSchedule { spec, paused, configured })
         });
-        let settings = self.db.settings();
+        let settings = self.db().settings();
         let quotas = settings.quotas().filter_map(|(kind, _)| {
             let quota = settings.unpaused_quota(kind)?;
             Some((kind.to_owned(), PresentQuota { quota, configured: settings.is_configured(kind) }))
@@ -132,8 +128,8 @@ impl Core {
         examined.present = PresentWorkload {
             schedules: schedules.collect(),
             quotas: quotas.collect(),
-            jobs: self.present_jobs(),
-            routes: self.present_routes(),
+            jobs: runs::current_jobs(&self.engine),
+            routes: self.notices.current_routes(),
         };
         Ok(examined)
     }
@@ -146,31 +142,31 @@ impl Core {
         features
             .into_iter()
             .filter(|(is_unused, _)| !is_unused)
-            .try_for_each(|(_, what)| self.require(level::THIRD, what))
+            .try_for_each(|(_, what)| self.engine.require(level::THIRD, what))
     }
 
     /// Returns which limits on the number of schedules and quotas would be exceeded, one line each.
     fn too_many(&self, workload: &Workload) -> Vec<String> {
         let mut refusals = Vec::new();
-        let by_hand = self.db.schedules_after(None);
-        let by_hand =
-            by_hand.filter(|it| !it.configured && !workload.schedules.contains_key(it.name())).count();
-        if by_hand + workload.schedules.len() > SCHEDULES_MAX {
+        let manual = self.db().schedules_after(None);
+        let manual =
+            manual.filter(|it| !it.configured && !workload.schedules.contains_key(it.name())).count();
+        if manual + workload.schedules.len() > SCHEDULES_MAX {
             let (planned, max) = (workload.schedules.len(), SCHEDULES_MAX);
             refusals.push(format!(
-                "too many schedules: {planned} in the file and {by_hand} added manually; the limit is \
+                "too many schedules: {planned} in the file and {manual} added manually; the limit is \
                  {max}"
             ));
         }
-        let settings = self.db.settings();
-        let by_hand = settings.quotas();
-        let by_hand = by_hand
+        let settings = self.db().settings();
+        let manual = settings.quotas();
+        let manual = manual
             .filter(|(kind, _)| !settings.is_configured(kind) && !workload.quotas.contains_key(*kind))
             .count();
-        if by_hand + workload.quotas.len() > SETTINGS_MAX {
+        if manual + workload.quotas.len() > SETTINGS_MAX {
             let (planned, max) = (workload.quotas.len(), SETTINGS_MAX);
             refusals.push(format!(
-                "too many quotas: {planned} in the file and {by_hand} set manually; the limit is {max}"
+                "too many quotas: {planned} in the file and {manual} set manually; the limit is {max}"
             ));
         }
         refusals
@@ -188,21 +184,29 @@ impl Core {
         room: &mut u64,
     ) -> Result<Step, ApiError> {
         let Configuration { revision, owner, workload, again } = order;
-        let before = self.db.settings().configured();
+        let before = self.db().settings().configured();
         // As long as the configuration has only virtual IPs, the log has nothing of it.
         if before == Some(revision) && !again || before.is_none() && workload.is_empty() {
             return Ok(Step::default());
         }
-        self.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+        self.engine.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
         self.check_workload_level(&workload)?;
-        self.remove_schedules_except(&workload.schedules);
-        let (mut problems, mut changed) = (self.configure_jobs(workload.jobs, room), 0);
-        self.configure_routes(workload.routes);
+        self.schedules.remove_schedules_except(&mut self.engine.control(), &workload.schedules);
+        let (mut problems, mut changed) =
+            (runs::configure_jobs(&mut self.engine.control(), workload.jobs, room), 0);
+        self.notices.configure_routes(&mut self.engine.control(), workload.routes);
         for (name, planned) in workload.schedules {
             if changed == CHANGED_MAX || problems.len() >= PROBLEMS_MAX {
                 break;
             }
-            match self.plan(now, &name, planned, owner.as_deref(), room) {
+            match self.schedules.reconcile_schedule(
+                &mut self.engine.control(),
+                now,
+                &name,
+                planned,
+                owner.as_deref(),
+                room,
+            ) {
                 Ok(true) => changed += 1,
                 Ok(false) => {}
                 Err(error) => problems.push(format!("schedule {name}: {}", error.message)),
@@ -211,27 +215,18 @@ impl Core {
         let more = changed == CHANGED_MAX;
         problems.extend(self.configure_quotas(&workload.quotas));
         if problems.is_empty() && !more {
-            self.db.change_settings(|settings| settings.set_configured(revision));
+            self.engine.set_configured(revision);
         } else if before == Some(revision) {
-            // It was in line once, and changes by hand are not all reverted. Otherwise the next attempt would find nothing to do.
-            self.db.change_settings(|settings| settings.set_configured(ConfigRevision::NONE));
+            // It was in line once, and manual changes are not all reverted. Otherwise the next attempt would find nothing to do.
+            self.engine.set_configured(ConfigRevision::NONE);
         }
         Ok(Step { problems, more })
-    }
-
-    /// Removes schedules that came with the configuration and are not in it any more.
-    fn remove_schedules_except(&mut self, planned: &BTreeMap<ScheduleName, PlannedSchedule>) {
-        let all = self.db.schedules_after(None);
-        let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
-        for key in gone.map(Schedule::key).collect::<Vec<_>>() {
-            self.remove_schedule(key);
-        }
     }
 
     /// Sets the quotas of the configuration, and removes those that it does not have any more. Returns those for which there is no
     /// room, one line each.
     fn configure_quotas(&mut self, planned: &BTreeMap<String, Quota>) -> Vec<String> {
-        let settings = self.db.settings();
+        let settings = self.db().settings();
         let has =
             |kind: &str, quota| settings.unpaused_quota(kind) == Some(quota) && settings.is_configured(kind);
         let kinds = settings.quotas().map(|(kind, _)| kind.to_owned());
@@ -252,63 +247,11 @@ impl Core {
         let kinds: Vec<&str> =
             gone.iter().chain(changed.iter().map(|(kind, _)| *kind)).map(|kind| &**kind).collect();
         if !kinds.is_empty() {
-            self.change_quotas(&kinds, |settings| {
+            self.engine.change_quotas(&kinds, |settings| {
                 gone.iter().for_each(|kind| settings.set_quota(kind, None));
                 changed.iter().for_each(|(kind, quota)| settings.configure_quota(kind, *quota));
             });
         }
         full
     }
-
-    /// Adds or changes a schedule of the configuration. One that is as planned keeps everything, its owner too. Returns true if
-    /// something has changed.
-    fn plan(
-        &mut self,
-        now: Now,
-        name: &ScheduleName,
-        planned: PlannedSchedule,
-        owner: Option<&str>,
-        room: &mut u64,
-    ) -> Result<bool, ApiError> {
-        let PlannedSchedule { mut spec, paused } = planned;
-        let key = schedule_key(name);
-        let mut changed = false;
-        if self.db.schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
-            // Whether a node runs the kind was asked before the revision was committed. It may be away now.
-            spec.check().map_err(invalid)?;
-            self.check_schedule_level(&spec)?;
-            let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
-            spec.task.owner = owner.map(Into::into);
-            let id = ScheduleId::from_u128(self.rng.random());
-            self.put_schedule(now, name, id, spec, &ticks, room)?;
-            changed = true;
-        }
-        if self.db.schedule_at(key).is_some_and(|schedule| !schedule.configured) {
-            self.db.change_schedule(key, |schedule| schedule.configured = true);
-            changed = true;
-        }
-        let is_paused = self.db.schedule_at(key).is_some_and(|schedule| schedule.paused);
-        let order = match paused.filter(|paused| *paused != is_paused) {
-            Some(true) => ScheduleOrder::Pause(name.clone()),
-            Some(false) => ScheduleOrder::Resume(name.clone()),
-            None => return Ok(changed),
-        };
-        self.schedule_order(now, order, room).map(|_| true)
-    }
-}
-
-/// Returns true if two descriptions of a schedule mean the same. Their owners do not count, nor how a command's payload is spelled:
-/// programs write its JSON in their own ways.
-fn is_same(one: &ScheduleSpec, other: &ScheduleSpec) -> bool {
-    let plain = |spec: &ScheduleSpec| {
-        let mut spec = spec.clone();
-        spec.task.owner = None;
-        let payload = std::mem::take(&mut spec.task.payload);
-        let rules = spec.task.rules().clone();
-        spec.task.rules = None;
-        let command =
-            serde_json::from_slice::<ExecPayload>(&payload).ok().filter(|_| spec.task.kind == "exec");
-        (spec, rules, command.ok_or(payload))
-    };
-    plain(one) == plain(other)
 }

@@ -1,19 +1,17 @@
 //! The time until the attempts of a silent node or worker are abandoned, for `task why` and the cluster status.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use attempts::{Open, Sent, attempt_id};
 use clock::Instant;
 use promises::Blocked;
 use proto::AttemptId;
 use proto::status::FenceStatus;
 use proto::task::{LostPolicy, TaskState};
+use task_engine::{Now, Reason, span};
 use task_store::{Task, unique_key};
 
 use super::Core;
-use super::why::Reason;
-use crate::attempt::{Open, Sent, attempt_id};
-use crate::effect::Now;
 
 /// Upper bound on the entries for one incarnation in the status. Further attempts are counted in the last entry.
 const ENTRIES_MAX: usize = 4;
@@ -34,17 +32,19 @@ enum Awaited {
 impl Core {
     /// Returns the earliest time at which an attempt can be abandoned without the help of its node, and what delays it.
     fn countdown(&self, now: Now, attempt: AttemptId, open: &Open) -> (Instant, Awaited) {
-        let promised = self.promised_until(now, &open.node);
-        let is_member = self.fleet.get(&open.node).is_some_and(|it| it.member == Some(open.incarnation));
+        let promised = self.engine.promised_until(now, &open.node);
+        let is_member =
+            self.engine.fleet().get(&open.node).is_some_and(|it| it.member == Some(open.incarnation));
         if let Some(until) = promised
-            && self.may_overlap(attempt)
+            && self.engine.may_overlap(attempt)
             && !is_member
-            && !self.may_come_back(now, &open.node)
+            && !self.engine.may_return(now, &open.node)
         {
             return (until, Awaited::Promise);
         }
-        let until = self.attempts.fence().tolerated_until(&open.node, open.incarnation, open.tolerance);
-        match self.may_abandon(now, &open.node, open.incarnation) {
+        let until =
+            self.engine.attempts().fence().tolerated_until(&open.node, open.incarnation, open.tolerance);
+        match self.engine.may_abandon(now, &open.node, open.incarnation) {
             Err(Blocked::Unadmitted) => (until.max(promised.unwrap_or_default()), Awaited::Admission),
             Err(Blocked::Promised(end)) if end > until && promised.is_some() => (end, Awaited::Promise),
             Err(Blocked::Promised(end)) if end > until => (end, Awaited::UnknownPromises),
@@ -56,24 +56,26 @@ impl Core {
     /// Returns the attempts on silent nodes that may still run, grouped by the time at which they are abandoned.
     pub(crate) fn fences(&self, now: Now) -> Vec<FenceStatus> {
         let mut fences = Vec::new();
-        for (node, incarnation, attempts) in self.attempts.by_incarnation() {
-            let heard = self.fleet.get(node).filter(|runner| runner.incarnation == Some(incarnation));
+        for (node, incarnation, attempts) in self.engine.attempts().by_incarnation() {
+            let heard =
+                self.engine.fleet().get(node).filter(|runner| runner.incarnation == Some(incarnation));
             // At the start of a term no heartbeat has arrived yet, which does not mean that the node is silent.
-            let silent = match heard.and_then(|runner| runner.answered) {
-                Some(at) => now.at.since(at) > self.fleet.fresh,
-                None => self.fleet.knows_members(now.at),
+            let silent = match heard.and_then(|runner| runner.acknowledged) {
+                Some(at) => now.at.since(at) > self.engine.fleet().fresh,
+                None => self.engine.fleet().knows_members(now.at),
             };
-            if !silent || self.attempts.are_on_worker(attempts) {
+            if !silent || self.engine.attempts().are_on_worker(attempts) {
                 continue;
             }
             // For each remaining time in milliseconds, the number of attempts and how many of them will run again.
             let mut groups: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
             for attempt in attempts.iter() {
-                let Some(open) = self.attempts.get(attempt).filter(|open| open.sent != Sent::Unsent) else {
+                let Some(open) = self.engine.attempts().get(attempt).filter(|open| open.sent != Sent::Unsent)
+                else {
                     continue;
                 };
-                let runs_again = self.db.get(attempt.task).is_some_and(|task| {
-                    task.state == TaskState::Running && task.spec.on_lost != LostPolicy::Fail
+                let runs_again = self.db().get(attempt.task).is_some_and(|task| {
+                    task.state() == TaskState::Running && task.spec.on_lost != LostPolicy::Fail
                 });
                 let left = self.countdown(now, attempt, open).0.since(now.at);
                 let group = groups.entry(u64::try_from(left.as_millis()).unwrap_or(u64::MAX)).or_default();
@@ -98,7 +100,7 @@ impl Core {
         let (holder, right) = if open.is_on_worker { ("worker", "lease") } else { ("node", "fence") };
         let (until, awaited) = self.countdown(now, attempt_id(task.id(), number), open);
         let left = span(until.since(now.at));
-        let then = match (task.state, task.spec.on_lost) {
+        let then = match (task.state(), task.spec.on_lost) {
             (TaskState::Cancelling, _) => "marked cancelled",
             (_, LostPolicy::Fail) => "marked lost",
             _ => "rescheduled",
@@ -118,7 +120,7 @@ impl Core {
                 format!("once the leader is admitted to the failsafe roster{rest}")
             }
         };
-        if self.is_stranded(now, open) {
+        if self.engine.is_stranded(now, open) {
             return (
                 format!(
                     "node {node} no longer has a record of attempt {number}; the task will be {then} {when}"
@@ -148,16 +150,5 @@ impl Core {
                 "restore node {node}{advice}; if the node is powered off, run taskd node release {node}"
             )),
         )
-    }
-}
-
-/// Formats a duration that may last for hours: "21.4 s", "10 min 5 s", "2 h 30 min".
-pub(super) fn span(span: Duration) -> String {
-    match span.as_secs() {
-        0..100 => text::seconds(span),
-        s @ 100..3_600 if s % 60 == 0 => format!("{} min", s / 60),
-        s @ 100..3_600 => format!("{} min {} s", s / 60, s % 60),
-        s if s % 3_600 < 60 => format!("{} h", s / 3_600),
-        s => format!("{} h {} min", s / 3_600, s % 3_600 / 60),
     }
 }

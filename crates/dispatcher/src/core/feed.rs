@@ -1,43 +1,44 @@
 //! The core's part of the change feed: collects its entries, and describes them for readers.
 
-mod nodes;
-mod words;
+mod messages;
+pub(crate) mod nodes;
 
 use proto::task::TaskState;
-use task_store::Moved;
+use task_store::{Moved, TaskEvent};
 
 use super::Core;
-use crate::changes::{Entry, News};
-
-pub(super) use self::nodes::NodesSeen;
-pub(super) use self::words::{by, label};
+use crate::changes::{Entry, FeedEvent};
 
 /// Number of tasks that failed, and of others, with which the feed of a new leader begins.
 const ENDED_SHOWN: usize = 50;
 
 impl Core {
     /// Returns the entries with which the feed of this term begins: the tasks that finished last, and the change of leader.
-    pub(crate) fn first_news(&self) -> impl Iterator<Item = Entry> {
-        let ended = self.db.last_ended(ENDED_SHOWN).into_iter().map(|task| Entry {
+    pub(crate) fn initial_feed(&self) -> impl Iterator<Item = Entry> {
+        let ended = self.db().last_ended(ENDED_SHOWN).into_iter().map(|task| Entry {
             at_ms: task.finished_ms.unwrap_or_default(),
-            news: News::Moved(Moved::of(task, Some(TaskState::Running))),
+            news: FeedEvent::Moved(Moved::of(task, Some(TaskState::Running))),
         });
-        ended.chain([Entry { at_ms: self.db.wall_ms(), news: News::Leads }])
+        ended.chain([Entry { at_ms: self.db().wall_ms(), news: FeedEvent::Leads }])
     }
 
     /// Returns the entries since the last call. They may be shown once the newest changes have committed.
-    pub(crate) fn take_news(&mut self) -> impl Iterator<Item = Entry> {
-        let at_ms = self.db.wall_ms();
-        let moved = self.db.take_moved();
-        let others = std::mem::take(&mut self.news);
-        let db = &self.db;
+    pub(crate) fn take_feed(&mut self) -> impl Iterator<Item = Entry> {
+        let at_ms = self.db().wall_ms();
+        let mut others = std::mem::take(&mut self.node_events);
+        others.extend(self.engine.take_announcements().into_iter().map(FeedEvent::Cluster));
+        let db = self.engine.db();
+        let moved = db.read_events(&mut self.feed_cursor).iter().filter_map(|event| match event {
+            TaskEvent::Moved(at_ms, moved) => Some((*at_ms, *moved)),
+            _ => None,
+        });
         let failed = |moved: &Moved| {
             let task = moved.to.is_failure().then(|| db.get(moved.task))??;
             let schedule = task.spec.origin.as_deref()?.schedule.clone();
-            Some(News::ScheduleFailed(schedule, moved.task))
+            Some(FeedEvent::ScheduleFailed(schedule, moved.task))
         };
-        let moved = moved.into_iter().flat_map(move |(at_ms, moved)| {
-            [Some(News::Moved(moved)), failed(&moved)]
+        let moved = moved.flat_map(move |(at_ms, moved)| {
+            [Some(FeedEvent::Moved(moved)), failed(&moved)]
                 .into_iter()
                 .flatten()
                 .map(move |news| Entry { at_ms, news })

@@ -1,4 +1,4 @@
-//! Numbers of the leader for its metrics, read when they are asked for.
+//! Numbers of the leader for its metrics, read when they are requested.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use proto::runner::NodeFault;
 use proto::status::{LogStatus, Slots};
 use proto::task::TaskState;
 use proto::worker::WorkerList;
-use task_store::{Schedule, Task};
+use schedules::StallCause;
+use task_engine::Now;
+use task_store::Task;
 
 use super::Core;
-use super::schedules::stalls::{RUNS_MAX, StallCause};
-use crate::effect::Now;
-use crate::metrics::SCHEDULES_MAX;
+use crate::metrics::{Counted, SCHEDULES_MAX};
 
-/// Number of waiting tasks that are looked at to find the oldest, so that the answer takes no time with a million of them.
-const LOOKS_MAX: usize = 1_024;
+/// Number of waiting tasks that are examined to find the oldest, so that the response takes no time with a million of them.
+const CHECKS_MAX: usize = 1_024;
 
 /// The leader's present numbers.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub struct RunnerSeen {
     pub node: NodeId,
     /// Number of slots that the node has, and how many of these are free according to the leader.
     pub slots: Slots,
-    /// Time since the runner's last answered heartbeat. None if this leader has not answered one yet.
+    /// Time since the runner's last acknowledged heartbeat. None if this leader has not acknowledged one yet.
     pub heard: Option<Duration>,
     /// Fault because of which the node can run no tasks; none if it has no fault.
     pub fault: Option<NodeFault>,
@@ -74,10 +74,10 @@ pub struct RunnerSeen {
 impl Core {
     /// Returns the state of every runner that the leader knows of.
     pub(crate) fn runners(&self, now: Now) -> Vec<RunnerSeen> {
-        let seen = self.fleet.iter().map(|(node, runner)| RunnerSeen {
+        let seen = self.engine.fleet().iter().map(|(node, runner)| RunnerSeen {
             node: node.clone(),
             slots: Slots { total: runner.capacity.slots, free: runner.free() },
-            heard: runner.answered.map(|at| now.at.since(at)),
+            heard: runner.acknowledged.map(|at| now.at.since(at)),
             fault: runner.fault().cloned(),
         });
         seen.collect()
@@ -85,28 +85,28 @@ impl Core {
 
     /// Returns the number of open attempts, and the number of tasks that wait for a slot.
     pub(crate) fn load(&self) -> (usize, usize) {
-        (self.attempts.len(), self.queue.len())
+        (self.engine.attempts().len(), self.engine.queue().len())
     }
 
-    /// Returns the present numbers. `log` is the state of the task log.
+    /// Returns the current numbers. `log` is the state of the task log.
     pub(crate) fn gauges(&self, now: Now, log: LogStatus) -> Gauges {
-        let counts = self.db.counts();
+        let counts = self.db().counts();
         let count = |state| counts.iter().find(|(known, _)| *known == state).map_or(0, |(_, count)| *count);
-        let nodes = self.fleet.iter().map(|(node, runner)| {
-            let attempts = self.attempts.on_node(node).count() as u64;
-            let drained = self.db.settings().drain(node).is_some();
-            let state = self.node_state(now, node, Some(runner));
+        let nodes = self.engine.fleet().iter().map(|(node, runner)| {
+            let attempts = self.engine.attempts().on_node(node).count() as u64;
+            let drained = self.db().settings().drain(node).is_some();
+            let state = self.engine.node_state(now, node, Some(runner));
             let unfit = state == NodeState::Stopping && runner.fault().is_some();
             NodeGauge { node: node.clone(), state, drained, unfit, attempts }
         });
-        let stalled = self.stalled_schedules(now).take(SCHEDULES_MAX);
+        let stalled = self.schedules.stalled_schedules(&self.engine, now).take(SCHEDULES_MAX);
         Gauges {
             tasks: TaskState::ALL.into_iter().map(|state| (state, count(state))).collect(),
             queue_oldest: self.queue_oldest(now),
             log,
             nodes: nodes.collect(),
             workers: self.workers(now, false),
-            paused: self.db.settings().paused().is_some(),
+            paused: self.db().settings().paused().is_some(),
             since_success: self.since_success(now),
             tasks_without_node: self.nodeless.tasks(),
             stalled_schedules: stalled
@@ -119,17 +119,18 @@ impl Core {
     ///
     /// The result is exact unless very many tasks with different priorities wait: then an old task of low priority may be missed.
     fn queue_oldest(&self, now: Now) -> Duration {
-        let only_lacks_a_slot = |task: &&Task| self.queue.only_lacks_a_slot(self.place(task));
-        let first = self.db.queued().take(LOOKS_MAX).filter(only_lacks_a_slot);
-        let heads = self.queue.first_of_classes(LOOKS_MAX).filter_map(|task| self.db.get(task));
+        let only_lacks_a_slot = |task: &&Task| self.engine.queue().only_lacks_a_slot(self.engine.place(task));
+        let first = self.db().queued().take(CHECKS_MAX).filter(only_lacks_a_slot);
+        let heads = self.engine.queue().first_of_classes(CHECKS_MAX).filter_map(|task| self.db().get(task));
         let since_ms = first.chain(heads).map(Task::waits_since_ms).min().unwrap_or(now.wall_ms);
         Duration::from_millis(now.wall_ms.saturating_sub(since_ms))
     }
 
     fn since_success(&self, now: Now) -> Vec<(Option<String>, u64)> {
         let (mut named, mut others) = (Vec::new(), None);
-        for schedule in self.db.schedules_after(None).filter(|schedule| !schedule.paused) {
-            let (name, ticks) = (schedule.name().as_str(), self.ticks_since_success(now, schedule));
+        for schedule in self.db().schedules_after(None).filter(|schedule| !schedule.paused) {
+            let (name, ticks) =
+                (schedule.name().as_str(), self.schedules.ticks_since_success(&self.engine, now, schedule));
             if named.len() < SCHEDULES_MAX && name != OTHER {
                 named.push((Some(name.to_owned()), ticks));
             } else {
@@ -140,17 +141,10 @@ impl Core {
         named
     }
 
-    /// Returns how many ticks of the schedule have failed or were skipped since the last success. Waiting runs count only while
-    /// the schedule is stalled, because a short queue is normal.
-    fn ticks_since_success(&self, now: Now, schedule: &Schedule) -> u64 {
-        let progress = &schedule.progress;
-        let runs = self.db.last_runs(schedule.name()).take(RUNS_MAX);
-        let failed = runs.take_while(|run| run.state != TaskState::Succeeded).count() as u64;
-        // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
-        let skipped = self.ticks_skipped(schedule);
-        let stalled = self.reported_stall(now, schedule);
-        let waiting = stalled.map_or(0, |_| self.waiting_runs(schedule.name()).count() as u64);
-        let missed = progress.last.is_some_and(|tick| tick.end == proto::schedule::TickEnd::Missed);
-        failed + skipped + waiting + u64::from(missed)
+    /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
+    pub(crate) fn take_counted(&mut self) -> Option<Counted> {
+        let (tally, start_delays) = self.engine.take_tally();
+        self.throughput.add(self.db().wall_ms(), &tally);
+        (!tally.is_empty() || !start_delays.is_empty()).then_some(Counted { tally, start_delays })
     }
 }

@@ -3,24 +3,19 @@
 //! The leader counts such tasks in the background, for a bounded number of the queue's classes in each tick.
 
 use clock::Instant;
+use placement::{ClassId, Need};
 use proto::TaskId;
 use proto::finding::{StalledWork, finding};
-use proto::level::names;
-use proto::task::TaskSpec;
+use schedules::{GRACE, SCAN_PAUSE};
+use task_engine::Now;
 
 use super::Core;
-use super::schedules::stalls::{GRACE, SCAN_PAUSE};
-use crate::effect::Now;
-use crate::queue::{ClassId, Need};
 
 /// Upper bound on the classes of waiting tasks that one tick examines.
 const CLASSES_PER_TICK: usize = 256;
 
 /// Number of stalled schedules whose causes the status contains. `taskd schedule list` shows all.
 const DESCRIBED_MAX: usize = 3;
-
-/// Upper bound on the length of a cause, in bytes, because it can quote a task's requirements.
-const TEXT_BYTES_MAX: usize = 500;
 
 /// Number of queued tasks that no available node can run, and one of them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +54,8 @@ impl NodelessScan {
 impl Core {
     /// Examines the next classes of waiting tasks. A class counts once its first task has waited for the grace period.
     pub(super) fn scan_queue(&mut self, now: Now) {
-        let Self { nodeless: scan, queue, fleet, db, .. } = self;
+        let (scan, queue, fleet, db) =
+            (&mut self.nodeless, self.engine.queue(), self.engine.fleet(), self.engine.db());
         if now.at < scan.next_scan {
             return;
         }
@@ -80,50 +76,27 @@ impl Core {
     /// Returns the work that does not start; `None` if there is none.
     pub(super) fn stalled_work(&self, now: Now) -> Option<StalledWork> {
         let mut work = StalledWork::default();
-        for (schedule, _) in self.stalled_schedules(now) {
+        for (schedule, _) in self.schedules.stalled_schedules(&self.engine, now) {
             if work.first_schedules.len() < DESCRIBED_MAX {
                 // The cause may have disappeared since the last scan.
-                let Some(cause) = self.describe_stall(now, schedule) else { continue };
+                let Some(cause) = self.schedules.describe_stall(&self.engine, now, schedule) else {
+                    continue;
+                };
                 work.first_schedules.insert(schedule.name().clone(), cause);
             }
             work.schedules += 1;
         }
         let Count { tasks, example } = self.nodeless.complete;
         work.tasks = tasks;
-        let example = example.and_then(|id| self.db.get(id));
-        let example =
-            example.filter(|task| self.fleet.available(&Need::of(&task.spec), now.at).next().is_none());
+        let example = example.and_then(|id| self.db().get(id));
+        let example = example
+            .filter(|task| self.engine.fleet().available(&Need::of(&task.spec), now.at).next().is_none());
         work.first_task = example.map(|task| {
-            let (reason, remedy) = self.why_no_node(now, &task.spec);
+            let (reason, remedy) = self.engine.why_no_node(now, &task.spec);
             finding(format!("task {}: {reason}", task.id()), Some(remedy), None)
         });
-        work.lost_results = self.lost_results();
-        work.worker_problems = self.worker_problems();
+        work.lost_results = self.engine.lost_results();
+        work.worker_problems = self.engine.worker_problems();
         (work != StalledWork::default()).then_some(work)
     }
-
-    /// Explains why no node is available for such a task. Returns the cause and the remedy.
-    pub(super) fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, String) {
-        let need = Need::of(spec);
-        let suiting =
-            || self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
-        let mut unavailable =
-            suiting().filter(|(_, runner)| !runner.drained() && !runner.capacity.draining).peekable();
-        if unavailable.peek().is_some() {
-            let nodes = names(unavailable.map(|(node, _)| node));
-            return (
-                bounded(format!("the leader cannot dispatch to the eligible nodes ({nodes})")),
-                "check these nodes and their network; see taskd cluster status".to_owned(),
-            );
-        }
-        let (reason, remedy) = self.why_unassigned(now, spec, None);
-        let remedy = remedy.map_or_else(|| "start a node that can run the task".to_owned(), bounded);
-        (bounded(reason), remedy)
-    }
-}
-
-/// Truncates a text to [`TEXT_BYTES_MAX`].
-pub(super) fn bounded(mut text: String) -> String {
-    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-    text
 }

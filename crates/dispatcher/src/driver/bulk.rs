@@ -7,10 +7,10 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::GroupScope;
 use proto::permit::Permit;
+use task_engine::{Now, Unmet};
 
 use super::Driver;
-use crate::core::{Bulk, Unmet};
-use crate::effect::Now;
+use crate::core::Bulk;
 use crate::event::Reply;
 
 /// Number of orders that may wait at the same time.

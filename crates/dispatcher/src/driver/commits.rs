@@ -9,9 +9,9 @@ use coord::log::Change;
 use failpoints::Bug;
 use proto::leader::{HeartbeatReply, NotLeading};
 use proto::{Incarnation, NodeId};
+use task_engine::Effect;
 
 use super::{Done, Driver};
-use crate::effect::Effect;
 use crate::event::Reply;
 use crate::metrics::Counted;
 use crate::storage::{Commit, Failure, Refused};
@@ -25,9 +25,11 @@ pub(super) enum Release {
     Reply(Box<dyn FnOnce() + Send>),
     Heartbeat(Reply<Result<HeartbeatReply, NotLeading>>, HeartbeatReply, NodeId, Incarnation),
     Effect(Effect),
+    /// A failed task to report in the log output.
+    Failure(Box<notices::Failure>),
     Count(Counted),
     /// Shows the news up to this turn in the feed of changes.
-    News(u64),
+    FeedEvent(u64),
 }
 
 pub(super) struct Group {
@@ -45,11 +47,14 @@ impl Driver {
     pub(super) fn write(&mut self) {
         if self.refusing.is_some() {
             // It may take hours until a commit. Runners report again, and clients have given up by then.
-            self.held.retain(|release| matches!(release, Release::Effect(_) | Release::Count(_)));
+            self.held.retain(|release| {
+                matches!(release, Release::Effect(_) | Release::Failure(_) | Release::Count(_))
+            });
         }
-        self.journal.add(self.core.take_news());
+        self.journal.add(self.core.take_feed());
         let effects = self.core.take_effects();
         self.held.extend(effects.into_iter().map(Release::Effect));
+        self.held.extend(self.core.take_failures().into_iter().map(Box::new).map(Release::Failure));
         self.held.extend(self.core.take_counted().map(Release::Count));
         loop {
             // While the log takes nothing, repeated changes of a record stay one change.
@@ -78,7 +83,7 @@ impl Driver {
         }
         self.room = None;
         let mut held = std::mem::take(&mut self.held);
-        held.extend(self.journal.uncommitted().map(Release::News));
+        held.extend(self.journal.uncommitted().map(Release::FeedEvent));
         let waits = !self.parts.failpoints.injects(Bug::AckUncommitted);
         if let Some(last) = self.groups.back_mut().filter(|_| waits) {
             last.releases.extend(held);
@@ -112,7 +117,7 @@ impl Driver {
             Release::Heartbeat(reply, answer, node, incarnation) => {
                 // The time of the answer is noted before it is sent, never after. The lease is checked last.
                 let now = self.now();
-                self.core.answered(now, &node, incarnation);
+                self.core.engine.acknowledged(now, &node, incarnation);
                 let answer = if self.parts.lease.permits("answer") {
                     Ok(answer)
                 } else {
@@ -121,21 +126,21 @@ impl Driver {
                 let _ = reply.send(answer);
             }
             Release::Count(counted) => self.parts.metrics.count(counted),
-            Release::News(turn) => self.journal.committed(turn),
-            Release::Effect(Effect::Start(attempt)) => self.core.may_send(attempt),
+            Release::FeedEvent(turn) => self.journal.committed(turn),
+            Release::Effect(Effect::Start(attempt)) => self.core.engine.may_send(attempt),
             Release::Effect(Effect::Cancel(attempt)) => {
                 if self.parts.failpoints.injects(Bug::EarlyUnlock) {
-                    self.core.unlock_early(attempt);
+                    self.core.engine.unlock_early(attempt);
                 }
                 let now = self.now();
-                self.core.ask_cancel(now, attempt);
+                self.core.engine.request_cancel(now, attempt);
             }
-            Release::Effect(Effect::LogFailure(failure)) => {
+            Release::Failure(failure) => {
                 let now = self.now();
                 self.failures.name(now.at, &failure);
             }
-            Release::Effect(Effect::Withdrawn(node)) => self.core.withdrawal_committed(&node),
-            Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.delete_outputs(outputs),
+            Release::Effect(Effect::Withdrawn(node)) => self.core.engine.withdrawal_committed(&node),
+            Release::Effect(Effect::DeleteOutputs(outputs)) => self.core.engine.delete_outputs(outputs),
             Release::Effect(Effect::DeleteBody(body)) => {
                 let log = Arc::clone(&self.parts.log);
                 self.spawn("payload removal", async move { Done::BodyDeleted(log.delete_body(body).await) });

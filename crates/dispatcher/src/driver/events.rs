@@ -13,16 +13,16 @@ use proto::leader::NotLeading;
 use proto::status::LogLimit;
 use proto::task::{TaskState, TaskView};
 use proto::{NodeId, TaskId};
+use task_engine::{InView, Incomplete, Now, Rejection};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::commits::Release;
 use super::{Done, Driver, Watching};
-use crate::bodies::{CONCURRENCY, InView, Incomplete};
-use crate::changes::{Entry, News};
+use crate::bodies::CONCURRENCY;
+use crate::changes::{Entry, FeedEvent};
 use crate::core::Core;
-use crate::effect::Now;
 use crate::event::{Event, Reply, not_leading};
-use crate::metrics::{Metrics, Refusal};
+use crate::metrics::Metrics;
 use crate::storage::BodyFailure;
 
 /// Number of requests whose large payloads may be written at the same time. The log's budget bounds their size.
@@ -110,7 +110,7 @@ impl Driver {
                 self.tell(reply, Ok(results));
             }
             Event::Show(id, reply) => {
-                let view = self.core.show(&id).map(|Incomplete { response, mut bodies }| {
+                let view = self.core.engine.show(&id).map(|Incomplete { response, mut bodies }| {
                     let response = self.as_recorded(response);
                     bodies.retain(|(position, _)| *position == InView::Payload || response.state.is_final());
                     Incomplete { response, bodies }
@@ -130,12 +130,13 @@ impl Driver {
                 self.tell(reply, why);
             }
             Event::Cancel(id, reply) => {
-                let view = self.core.cancel(now, &id);
+                let view = self.core.engine.cancel(now, &id);
                 self.reply(reply, view);
             }
             Event::Retry(id, permit, reply) => {
                 let view = self
                     .core
+                    .engine
                     .authorize_retry(permit.as_deref(), &id)
                     .and_then(|()| self.core.retry(now, &id));
                 self.reply(reply, view);
@@ -149,7 +150,7 @@ impl Driver {
             }
             Event::Watch(tasks, patience, reply) => self.watch(now, tasks, patience, reply),
             Event::VipMoved(at_ms, node, words) => {
-                self.journal.add([Entry { at_ms, news: News::Vip(node, words) }]);
+                self.journal.add([Entry { at_ms, news: FeedEvent::Vip(node, words) }]);
             }
             Event::Changes(after, patience, reply) => self.follow(now, after.as_deref(), patience, reply),
             Event::ScheduleOrder(order, permit, _room, reply) => {
@@ -172,7 +173,7 @@ impl Driver {
                 self.acknowledge(reply, done);
             }
             Event::ReleaseNode(node, reply) => {
-                let released = self.core.release_node(now, &node);
+                let released = self.core.engine.release_node(now, &node);
                 self.acknowledge(reply, released);
             }
             Event::Examine(workload, reply) => {
@@ -195,19 +196,19 @@ impl Driver {
             Event::Heartbeat(beat, reply) => {
                 let (node, incarnation) = (beat.node.clone(), beat.incarnation);
                 let parting = beat.farewell.is_some() && self.refusing.is_none();
-                match self.core.heartbeat(now, beat) {
+                match self.core.engine.heartbeat(now, beat) {
                     Some(mut answer) => {
                         if self.refusing.is_some() {
                             // Parts that need a commit are left out. Without any answer, the node would end all of its tasks.
                             answer.end.clear();
-                            answer.fence_after_ms = self.core.usual_right(answer.fence_after_ms);
+                            answer.fence_after_ms = self.core.engine.cap_fence(answer.fence_after_ms);
                         }
-                        let withdrawing = self.core.is_withdrawing(&node);
+                        let withdrawing = self.core.engine.is_withdrawing(&node);
                         let beat = Release::Heartbeat(reply, answer, node, incarnation);
                         // Orders to end attempts, longer rights to run, and answers to a farewell wait for the commit of their reason.
                         // So does the renewal of a right that the log may still show as revoked.
                         if !withdrawing
-                            && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.is_extended(answer.fence_after_ms))
+                            && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.engine.is_extended(answer.fence_after_ms))
                         {
                             self.release(beat);
                         } else {
@@ -223,12 +224,12 @@ impl Driver {
                 if self.parts.failpoints.injects(Bug::ChargeNodeFaults) {
                     report.outcomes.iter_mut().for_each(|outcome| outcome.node_failed = false);
                 }
-                let ended = self.core.outcomes(now, report);
+                let ended = self.core.engine.outcomes(now, report);
                 self.reply(reply, Ok(ended));
             }
             Event::Sync(sync, reply) => self.receive_sync(now, sync, reply),
             Event::PayloadMissing(attempt) => {
-                self.core.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
+                self.core.engine.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
             }
             Event::Wait(ids, timeout, access, reply) => self.wait(now, ids, timeout, access, reply),
             Event::Workers(reply) => {
@@ -243,7 +244,7 @@ impl Driver {
                 self.tell(reply, Ok(list));
             }
             Event::Jobs(name, reply) => {
-                let jobs = self.core.job_list(name.as_ref());
+                let jobs = runs::job_list(&self.core.engine, name.as_ref());
                 self.tell(reply, jobs);
             }
             Event::Run(id, query, reply) => {
@@ -252,12 +253,12 @@ impl Driver {
                 self.tell(reply, view);
             }
             Event::Acknowledge(id, said, reply) => {
-                let view = self.core.acknowledge(now, &id, *said);
+                let view = self.core.engine.acknowledge(now, &id, *said);
                 self.acknowledge(reply, view);
             }
-            Event::PendingNotices(reply) => drop(reply.send(Ok(self.core.pending_notices()))),
+            Event::PendingNotices(reply) => drop(reply.send(Ok(self.core.notices().pending_notices()))),
             Event::Notices(target, reply) => {
-                let notices = self.core.notices_of(&target);
+                let notices = self.core.notices().notices_of(&target);
                 self.tell(reply, Ok(notices));
             }
             // Neither waits for a commit. If the change is lost, a notice is repeated.
@@ -270,14 +271,14 @@ impl Driver {
                 self.core.observe_vip(service, holder, &reason);
                 drop(reply.send(Ok(())));
             }
-            Event::ArchiveBacklog(reply) => drop(reply.send(self.core.archive_backlog())),
+            Event::ArchiveBacklog(reply) => drop(reply.send(self.core.engine.archive_backlog())),
             Event::ArchiveBatch(reply) => {
                 let batch = self.core.archive_batch();
                 self.acknowledge(reply, batch);
             }
             // If this change is lost, the next leader repeats the batch.
             Event::BatchArchived(id, reply) => {
-                self.core.batch_archived(now, id);
+                self.core.engine.batch_archived(now, id);
                 drop(reply.send(Ok(())));
             }
             Event::Restore(request, reply) => self.begin_restore(now, request, reply),
@@ -309,12 +310,12 @@ impl Driver {
         room: OwnedSemaphorePermit,
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
-        if !tasks.iter().any(|task| self.core.needs_body(task)) {
+        if !tasks.iter().any(|task| self.core.engine.needs_body(task)) {
             let tasks = tasks.into_iter().map(|task| (task, None)).collect();
             return self.accept(now, tasks, reply);
         }
         if self.body_batches >= BODY_BATCHES_MAX {
-            self.parts.metrics.refused(Refusal::Busy, tasks.len());
+            self.parts.metrics.refused(Rejection::Busy, tasks.len());
             let _ = reply.send(Err(ApiError::new(
                 proto::api::ApiErrorKind::Full,
                 "too many large payloads are being written; nothing was queued. Try again later",
@@ -325,10 +326,10 @@ impl Driver {
         let mut tasks: Submissions = tasks.into_iter().map(|task| (task, None)).collect();
         let (mut writes, mut bytes) = (Vec::new(), 0);
         for (index, (task, _)) in tasks.iter().enumerate() {
-            if self.core.needs_body(task) {
+            if self.core.engine.needs_body(task) {
                 let (key, payload) = (self.next_body_key(), Bytes::copy_from_slice(&task.spec.payload));
                 bytes += payload.len() as u64;
-                let write = if self.core.fits_allowance(&task.spec, bytes) {
+                let write = if self.core.engine.fits_allowance(&task.spec, bytes) {
                     self.parts.log.put_urgent_body(key, payload)
                 } else {
                     self.parts.log.put_body(key, payload)
@@ -363,7 +364,12 @@ impl Driver {
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
         self.postponed.submitted(tokio::time::Instant::now());
-        let submitted = self.with_room(|core, room| core.submit(now, tasks, room));
+        let submitted = self.with_room(|core, room| core.engine.submit(now, tasks, room));
+        self.core
+            .engine
+            .take_rejections()
+            .into_iter()
+            .for_each(|reason| self.parts.metrics.refused(reason, 1));
         self.acknowledge(reply, Ok(submitted));
     }
 
@@ -375,27 +381,6 @@ impl Driver {
         let decided = decide(&mut self.core, &mut room);
         self.room = Some(room);
         decided
-    }
-
-    /// Creates the tasks of all schedules that are due. Call this only while this node is certainly the leader.
-    pub(super) fn run_schedules(&mut self, now: Now) {
-        if self.core.schedules_are_due() {
-            self.with_room(|core, room| core.run_schedules(now, room));
-        }
-    }
-
-    /// Advances the runs that are due. Call this only while this node is certainly the leader.
-    pub(super) fn advance_runs(&mut self, now: Now) {
-        if self.core.runs_are_due(now) {
-            self.with_room(|core, room| core.advance_runs(now, room));
-        }
-    }
-
-    /// Creates the tasks that run commands after failures. Call this only while this node is certainly the leader.
-    pub(super) fn run_hooks(&mut self, now: Now) {
-        if self.core.has_pending_hooks() {
-            self.with_room(|core, room| core.run_hooks(now, room));
-        }
     }
 
     /// Sends the answer to a request for a change as soon as the change has committed. If this node may have lost the leadership
@@ -429,7 +414,7 @@ impl Driver {
     ) {
         use proto::api::ApiErrorKind::{Full, Invalid, NotFound};
         for (id, _) in tasks.iter().take(crate::watch::WATCHED_MAX) {
-            self.core.hold_for_waiter(*id, patience);
+            self.core.engine.hold(*id, patience + task_store::WAITER);
         }
         let answer = if tasks.len() > crate::watch::WATCHED_MAX {
             let max = crate::watch::WATCHED_MAX;
@@ -457,7 +442,7 @@ fn refuse_change(limit: LogLimit, event: Event, metrics: &Metrics) -> Option<Eve
     let error = || crate::event::refused(limit);
     match event {
         Event::Submit(tasks, _, reply) => {
-            metrics.refused(Refusal::Busy, tasks.len());
+            metrics.refused(Rejection::Busy, tasks.len());
             let _ = reply.send(Err(error()));
         }
         Event::Cancel(_, reply) | Event::Retry(.., reply) | Event::Acknowledge(.., reply) => {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::change::Changes;
+use task_engine::Now;
 
 use super::Driver;
 use crate::changes::Place;
-use crate::effect::Now;
 use crate::event::{Reply, not_leading};
 
 /// Number of changes in one answer. Making their words takes a few milliseconds, in which the leader does nothing else.
@@ -15,7 +15,7 @@ const ANSWER_MAX: usize = 1_000;
 
 impl Driver {
     /// Shows committed news, and answers those who wait for them.
-    pub(super) fn show_news(&mut self, now: Now) {
+    pub(super) fn publish_feed(&mut self, now: Now) {
         if let Some((place, woken)) = self.journal.show(now.at) {
             self.answer_followers(place, woken);
         }

@@ -5,12 +5,10 @@ use futures::FutureExt as _;
 use futures::future::join_all;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, reject};
+use task_engine::{Effect, Now, Unmet, dependencies_first};
 
 use super::commits::Release;
 use super::{Done, Driver};
-use crate::core::Unmet;
-use crate::dependency_order::dependencies_first;
-use crate::effect::{Effect, Now};
 use crate::event::{Reply, Restore, not_leading};
 use crate::storage::BodyFailure;
 
@@ -18,11 +16,12 @@ pub(super) type RestoreReply = Reply<Result<BulkDone, ApiError>>;
 
 impl Driver {
     pub(super) fn begin_restore(&mut self, now: Now, mut request: Box<Restore>, reply: RestoreReply) {
-        let large: Vec<_> = request.tasks.extract_if(.., |task| self.core.has_large_payload(task)).collect();
+        let large: Vec<_> =
+            request.tasks.extract_if(.., |task| self.core.engine.has_large_payload(task)).collect();
         let mut writes = Vec::new();
         for task in large {
             // Dependencies are checked later, because this request may restore them.
-            match self.core.check_restore(
+            match self.core.engine.check_restore(
                 &task,
                 Unmet::Ignore,
                 &request.options.gaps,
@@ -66,7 +65,9 @@ impl Driver {
         }
         for task in dependencies_first(tasks, |task| (task.id(), &task.spec)) {
             let id = task.id();
-            match self.with_room(|core, room| core.restore(now, task, &options, permit.as_deref(), room)) {
+            match self
+                .with_room(|core, room| core.engine.restore(now, task, &options, permit.as_deref(), room))
+            {
                 Ok(()) => done.done += 1,
                 Err(error) => reject(&mut done, id, error),
             }

@@ -9,14 +9,13 @@ use futures::{FutureExt, StreamExt, stream};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{ResultAccess, SyncResponse};
 use proto::{NodeId, TaskId};
+use task_engine::{Effect, LogState, Now, WorkerSync, superseded};
 use tokio::time::Instant;
 
 use super::commits::Release;
 use super::events::BODY_BATCHES_MAX;
 use super::{COMMIT_SLOW, Done, Driver, Watching};
 use crate::bodies::CONCURRENCY;
-use crate::core::{LogState, WorkerSync, superseded};
-use crate::effect::{Effect, Now};
 use crate::event::{SyncReply, WaitReply, not_leading};
 use crate::storage::BodyFailure;
 
@@ -27,7 +26,10 @@ impl Driver {
     /// Handles a worker's request, or [postpones](super::batching) it.
     pub(super) fn receive_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
         let at = Instant::now();
-        if self.postponed.is_open(at) && self.watchers.is_empty() && self.core.can_postpone(&sync.request) {
+        if self.postponed.is_open(at)
+            && self.watchers.is_empty()
+            && self.core.engine.can_postpone(&sync.request)
+        {
             self.postponed.push(at, (sync, reply));
         } else {
             self.sync(now, sync, reply);
@@ -45,7 +47,8 @@ impl Driver {
 
     /// Takes a worker's request. Large results are stored first.
     fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
-        let large = || sync.request.ends.iter().filter(|end| self.core.needs_result_body(&sync.id, end));
+        let large =
+            || sync.request.ends.iter().filter(|end| self.core.engine.needs_result_body(&sync.id, end));
         let can_store = self.body_batches < BODY_BATCHES_MAX && !self.is_stalled(now);
         if !can_store || large().next().is_none() {
             return self.open_sync(now, sync, reply);
@@ -79,7 +82,7 @@ impl Driver {
             return drop(reply.send(Err(not_leading(&self.parts.node))));
         }
         let (name, log) = (sync.id.name.clone(), self.log_state(now));
-        let rejected = match self.core.begin_sync(now, *sync, log) {
+        let rejected = match self.core.engine.begin_sync(now, *sync, log) {
             Ok(()) => self.syncs.insert(name, reply).map(|earlier| (earlier, superseded())),
             Err(error) => Some((reply, error)),
         };
@@ -90,14 +93,14 @@ impl Driver {
 
     /// Responds to the workers that have news or have waited for long enough.
     pub(super) fn respond_to_workers(&mut self, now: Now) {
-        let due = self.core.due_syncs(now);
+        let due = self.core.engine.due_syncs(now);
         if due.is_empty() {
             return;
         }
         let log = self.log_state(now);
         for name in due {
             let Some(reply) = self.syncs.remove(&name).filter(|reply| !reply.is_closed()) else {
-                self.core.abandon_sync(now, &name);
+                self.core.engine.abandon_sync(now, &name);
                 self.behind = true;
                 continue;
             };
@@ -110,7 +113,7 @@ impl Driver {
                 let _ = reply.send(response); // The caller may have given up.
             };
             // The renewal of a lease that the log may still show as revoked waits for the commit as well.
-            if only_renews && !self.core.is_withdrawing(&name) {
+            if only_renews && !self.core.engine.is_withdrawing(&name) {
                 respond();
             } else {
                 self.held.push(Release::Reply(Box::new(respond)));
@@ -122,7 +125,7 @@ impl Driver {
     pub(super) fn drop_closed_syncs(&mut self, now: Now) {
         let closed: Vec<_> = self.syncs.extract_if(.., |_, reply| reply.is_closed()).collect();
         for (name, _) in closed {
-            self.core.abandon_sync(now, &name);
+            self.core.engine.abandon_sync(now, &name);
         }
     }
 
@@ -159,7 +162,7 @@ impl Driver {
         reply: WaitReply,
     ) {
         for id in &ids {
-            self.core.hold_for_waiter(*id, timeout);
+            self.core.engine.hold(*id, timeout + task_store::WAITER);
         }
         let tasks: Vec<_> = ids.into_iter().map(|id| (id, u64::MAX)).collect();
         let watching = Watching::Results(access, reply);
@@ -186,7 +189,7 @@ impl Driver {
             }
             Watching::Results(access, reply) => {
                 let ids = tasks.iter().map(|(id, _)| *id).filter(|id| self.is_recorded(*id));
-                let results = self.core.results(ids, &access);
+                let results = self.core.engine.results(ids, &access);
                 self.tell(reply, Ok(results));
             }
         }

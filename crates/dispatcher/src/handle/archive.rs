@@ -23,7 +23,7 @@ impl Handle {
     /// Fails if the task log is unavailable, and for the reasons of [`archive_backlog`](Self::archive_backlog).
     pub async fn archive_batch(&self) -> Result<Option<Batch>, ApiError> {
         match self.ask(CALL_DEADLINE, Event::ArchiveBatch).await? {
-            Some(batch) => batch.read(&self.log).await.map(Some),
+            Some(batch) => crate::bodies::read_batch(batch, &self.log).await.map(Some),
             None => Ok(None),
         }
     }

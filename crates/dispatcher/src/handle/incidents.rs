@@ -4,9 +4,9 @@ use proto::api::ApiError;
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
 use proto::operate::{OperateDone, Said};
+use task_engine::Unmet;
 
 use super::{BULK_DEADLINE, CALL_DEADLINE, Handle};
-use crate::core::Unmet;
 use crate::event::Event;
 
 impl Handle {

@@ -9,18 +9,16 @@ use std::sync::Arc;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::bulk::{BulkDone, omit, reason};
-use proto::task::{AttemptEnd, TaskView};
-use task_store::Task;
+use proto::task::TaskView;
+use task_engine::RestoreOptions;
+use task_store::{EndCause, Task};
 
 use super::{CALL_DEADLINE, Handle};
-use crate::core::RestoreOptions;
 use crate::event::{Event, Restore};
-use crate::storage::BodyFailure;
 
 /// Returns true if an archived task can be retried: it is a worker task, and did not fail because its payload was lost.
 pub fn is_restorable(task: &TaskView) -> bool {
-    let has_lost_payload = matches!(task.last_end(), Some(AttemptEnd::Refused { message }) if *message == BodyFailure::Missing.to_string());
-    task.spec.rules().worker && !has_lost_payload
+    task.spec.rules().worker && task.last_end().and_then(EndCause::of) != Some(EndCause::PayloadMissing)
 }
 
 /// Returns the digest of an archived task's failure group, if it is in one.

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use attempts::WorkerId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{
     ResultAccess, Session, SyncRequest, SyncResponse, WAIT_MS_MAX, WAIT_TASKS_MAX, WaitRequest, WaitResponse,
     WorkerList,
 };
+use task_engine::WorkerSync;
 
 use super::{CALL_DEADLINE, CallFailure, Handle};
-use crate::core::WorkerSync;
 use crate::event::{Event, not_leading};
-use crate::sessions::WorkerId;
 
 impl Handle {
     /// Handles a worker's request. Returns once there is work or the request's wait is over, and everything in the response is
@@ -48,7 +48,7 @@ impl Handle {
                 return Err(ApiError::new(ApiErrorKind::Unknown, message));
             }
         };
-        let (response, missing) = response.read(&self.log).await;
+        let (response, missing) = crate::bodies::read_sync(response, &self.log).await;
         for attempt in missing {
             // If the channel is full, the next response finds the same.
             let _ = self.reports.try_send(Event::PayloadMissing(attempt));
@@ -77,7 +77,7 @@ impl Handle {
         let timeout = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
         let event = |reply| Event::Wait(ids, timeout, access, reply);
         match self.call(&self.events, timeout + CALL_DEADLINE, event).await {
-            Ok(results) => results?.read(&self.log).await,
+            Ok(results) => crate::bodies::read_results(results?, &self.log).await,
             // The call changes nothing, so the node can repeat it with the next leader.
             Err(_) => Err(not_leading(&self.node)),
         }

@@ -98,13 +98,13 @@ async fn orders_by_hand_last_until_the_next_apply() {
         planned.paused = Some(false);
     }
     configure(&term.handle, revision(1, wanted.clone())).await;
-    let by_hand = async |handle: &Handle| {
+    let manual = async |handle: &Handle| {
         add(handle, "a", "@weekly", true).await;
         let order = |order: fn(_) -> ScheduleOrder| order("b".parse().expect("valid"));
         handle.schedule_order(order(ScheduleOrder::Pause)).await.expect("paused");
         handle.operate(OperateOrder::RemoveQuota { kind: "noop".into() }).await.expect("removed");
     };
-    by_hand(&term.handle).await;
+    manual(&term.handle).await;
     drop(term);
     // A new leader has the same revision, and does not take the operators' orders back.
     let term = lead(&log, clock, 2, &[]).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::attempt_id;
 use clock::TokioClock;
 use proto::leader::OutcomeReport;
 use proto::level::{Levels, MemberLevel};
@@ -12,7 +13,6 @@ use proto::task::{AttemptEnd, TaskState};
 use super::fake::FakeRunner;
 use super::memory::MemoryLog;
 use super::{is, lead, lead_with, submit, task, until};
-use crate::attempt::attempt_id;
 
 /// Returns the success of an earlier task with the id of `task(1, _)`.
 fn earlier(number: u32) -> Outcome {

@@ -97,7 +97,7 @@ impl Accounts {
             Use::Retrying(_) if !self.trims(task) => _ = self.untrimmed.insert(task.id),
             Use::Pinned(bytes) => {
                 self.pinned.entry(id).or_default().insert((bytes, task.id));
-                if task.state == TaskState::Succeeded {
+                if task.state() == TaskState::Succeeded {
                     let bytes = if task.has_lost_result() { RESULT_BYTES_MAX as u32 } else { bytes };
                     let steps = self.expected.entry(id).or_default();
                     let expected = steps.entry(step_name(task).to_owned()).or_default();
@@ -139,7 +139,7 @@ impl Database {
 
     /// Returns an unfinished task or run that needs the result of `task`.
     pub fn consumer_of(&self, task: &Task) -> Option<TaskId> {
-        let run = || self.run_of(task).filter(|run| !run.state.is_final()).map(Task::id);
+        let run = || self.run_of(task).filter(|run| !run.state().is_final()).map(Task::id);
         self.worker_tasks.consumer(task.id).or_else(run)
     }
 
@@ -188,7 +188,7 @@ impl Database {
         let bytes = record_bytes.saturating_add(narrow(separate));
         let payload = task.body.as_ref().map_or(task.spec.payload.len() as u64, BodyRef::bytes);
         let growth = bytes.saturating_sub(narrow(payload));
-        let usage = match task.state {
+        let usage = match task.state() {
             state if state.is_final() && self.consumer_of(task).is_none() => Use::Retained,
             // A step was created after its run was admitted.
             state if state.is_final() => Use::Pinned(if task.step_of().is_some() { bytes } else { growth }),
@@ -224,7 +224,7 @@ pub(super) fn narrow(bytes: u64) -> u32 {
 }
 
 fn is_retrying(task: &Task) -> bool {
-    matches!(task.state, TaskState::Queued | TaskState::Retrying | TaskState::Scheduled)
+    matches!(task.state(), TaskState::Queued | TaskState::Retrying | TaskState::Scheduled)
         && task.attempt_count > 0
 }
 

@@ -15,7 +15,8 @@ pub(super) struct Ages(BTreeMap<String, BTreeMap<u64, u32>>);
 impl Ages {
     /// Returns the time under which a task is indexed, in Unix milliseconds, or `None` if it is not indexed.
     pub(super) fn key(task: &Task) -> Option<u64> {
-        let is_queued = task.is_for_worker() && matches!(task.state, TaskState::Queued | TaskState::Retrying);
+        let is_queued =
+            task.is_for_worker() && matches!(task.state(), TaskState::Queued | TaskState::Retrying);
         is_queued.then(|| task.submitted_ms.max(task.retried_ms).max(task.start_ms().unwrap_or(0)))
     }
 

@@ -1,55 +1,89 @@
-//! Events that modifications have caused. They accumulate until the caller takes them, and are not written to the log.
-
-use std::collections::BTreeSet;
-use std::mem::take;
+//! The stream of task events. Each reader has a cursor of its own. Events are not written to the log.
 
 use proto::TaskId;
-use proto::task::TaskState;
+use proto::schedule::ScheduleName;
+use proto::task::{TaskSpec, TaskState};
 
 use super::Database;
 use crate::moved::Moved;
 use crate::tally::Tally;
 
+/// An event in the current term. The task may have changed again, or been purged, by the time that the event is read.
+///
+/// The database publishes `Moved` and `Finished`, and its users publish the others.
+#[derive(Clone, Debug)]
+pub enum TaskEvent {
+    /// A task was created or changed its state at this time, in Unix milliseconds.
+    Moved(u64, Moved),
+    /// A task reached this final state.
+    Finished(TaskId, TaskState),
+    /// A command succeeded, and its output ended with this text.
+    Output(TaskId, String),
+    /// The lock or limit with this key may admit another holder.
+    LockReleased(String),
+    /// A run may be able to start, to continue or to finish.
+    RunReady(TaskId),
+    /// A finished run was retried.
+    RunRetried(TaskId),
+    /// The task of a step finished.
+    StepFinished(TaskId),
+    /// Ticks of a schedule did not run on time.
+    TicksMissed(Box<MissedTicks>),
+    /// A schedule was removed.
+    ScheduleRemoved(ScheduleName),
+}
+
+/// The details of [`TaskEvent::TicksMissed`].
+#[derive(Clone, Debug)]
+pub struct MissedTicks {
+    /// The schedule's name.
+    pub schedule: ScheduleName,
+    /// The schedule's task at the time of the ticks.
+    pub spec: TaskSpec,
+    /// `Late` if the ticks can still run, and otherwise `Missed`.
+    pub event: proto::notify::Event,
+    /// The number of ticks.
+    pub count: u64,
+    /// The run that caused the event.
+    pub task: Option<TaskId>,
+    /// The explanation for users.
+    pub reason: &'static str,
+}
+
+/// The number of events that a reader has consumed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventCursor(u64);
+
 impl Database {
-    /// Returns true if a task has finished since the last [`take_ended`](Self::take_ended).
-    pub fn has_ended(&self) -> bool {
-        !self.ended.is_empty()
+    /// Appends an event to the stream.
+    pub fn publish(&mut self, event: TaskEvent) {
+        self.events.push(event);
     }
 
-    /// Returns the tasks that have finished since the last call, with their final states. A returned task may have been queued
-    /// again or forgotten in the meantime.
-    pub fn take_ended(&mut self) -> Vec<(TaskId, TaskState)> {
-        take(&mut self.ended)
+    /// Returns the events after `cursor`, oldest first.
+    #[inline]
+    pub fn peek_events(&self, cursor: EventCursor) -> &[TaskEvent] {
+        &self.events[(cursor.0 - self.discarded.0) as usize..]
     }
 
-    /// Returns true if a task failed since the last [`take_failed`](Self::take_failed).
-    pub fn has_failed(&self) -> bool {
-        !self.failed.is_empty()
+    /// Returns the events after `cursor`, and advances it.
+    #[inline]
+    pub fn read_events(&self, cursor: &mut EventCursor) -> &[TaskEvent] {
+        let events = self.peek_events(*cursor);
+        cursor.0 += events.len() as u64;
+        events
     }
 
-    /// Returns the tasks that have failed since the last call. A returned task may have been queued again in the meantime.
-    pub fn take_failed(&mut self) -> BTreeSet<TaskId> {
-        take(&mut self.failed)
-    }
-
-    /// Sets whether [`take_concluded`](Self::take_concluded) returns anything.
-    pub fn collect_concluded(&mut self, collect: bool) {
-        self.concluded = collect.then(|| self.concluded.take().unwrap_or_default());
-    }
-
-    /// Returns the tasks that have finished since the last call. Unlike [`take_ended`](Self::take_ended), it is called right before
-    /// the changes are written.
-    pub fn take_concluded(&mut self) -> Vec<TaskId> {
-        self.concluded.as_mut().map(take).unwrap_or_default()
-    }
-
-    /// Returns the changes of tasks' states since the last call, oldest first, each with its Unix time in milliseconds.
-    pub fn take_moved(&mut self) -> Vec<(u64, Moved)> {
-        take(&mut self.moved)
+    /// Frees the events before `cursor`, which must be that of the slowest reader.
+    pub fn discard_events(&mut self, cursor: EventCursor) {
+        if cursor > self.discarded {
+            self.events = self.events.split_off((cursor.0 - self.discarded.0) as usize);
+            self.discarded = cursor;
+        }
     }
 
     /// Returns the counts of the changes since the last call.
     pub fn take_tally(&mut self) -> Tally {
-        take(&mut self.tally)
+        std::mem::take(&mut self.tally)
     }
 }

@@ -55,7 +55,7 @@ impl Failures {
             };
             Membership {
                 group,
-                is_final: task.state.is_final(),
+                is_final: task.state().is_final(),
                 since_ms: since_ms.unwrap_or(task.submitted_ms),
             }
         });

@@ -145,7 +145,7 @@ impl Finished {
     /// Adds the task to the index if it is finished.
     pub(super) fn insert(&mut self, task: &Task) {
         let Some(at) = task.finished_ms else { return };
-        let failed = task.state.is_failure() || task.has_lost_result();
+        let failed = task.state().is_failure() || task.has_lost_result();
         let group = match task.spec.origin.as_deref() {
             Some(origin) => Group::Run { schedule: origin.schedule.clone(), failed },
             None if failed => Group::Failure,

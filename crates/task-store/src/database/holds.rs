@@ -89,8 +89,8 @@ impl Database {
         let counted =
             last_start.map_or(0, |((_, rate), last)| last.assigned_ms.saturating_add(rate.period_ms));
         let until_ms = task.held_until_ms.max(inherited).max(counted);
-        let hook = || task.state.is_failure().then(|| hook_task(&hook_key(task)));
-        let is_open = |hook: &TaskId| self.get(*hook).is_some_and(|hook| !hook.state.is_final());
+        let hook = || task.state().is_failure().then(|| hook_task(&hook_key(task)));
+        let is_open = |hook: &TaskId| self.get(*hook).is_some_and(|hook| !hook.state().is_final());
         self.hold_by_owner(task.id)
             .or_else(|| hook().filter(is_open).map(Hold::With))
             .or((until_ms > now_ms).then_some(Hold::Until(until_ms)))

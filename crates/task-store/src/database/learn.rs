@@ -50,7 +50,7 @@ impl Database {
         for (key, state) in news {
             let Some((record, bytes)) = state else {
                 // Any other state may have changed between two reads of the log.
-                let task = self.unlearn(key).filter(|task| task.state == TaskState::Succeeded);
+                let task = self.unlearn(key).filter(|task| task.state() == TaskState::Succeeded);
                 succeeded.extend(task.and_then(|task| Some((task.id, task.finished_ms?))));
                 continue;
             };
@@ -134,17 +134,17 @@ impl Database {
         self.runs.remove(&task);
         self.unfinished_runs.remove(&task);
         self.unique_tasks.remove(&task);
-        self.worker_tasks.moved(&task, Some(task.state), None);
-        self.tolerances.moved(&task, Some(task.state), None);
+        self.worker_tasks.moved(&task, Some(task.state()), None);
+        self.tolerances.moved(&task, Some(task.state()), None);
         self.ages.moved(&task.spec.kind, Ages::key(&task), None);
         self.failures.remove(&task);
-        if let Some(ids) = self.by_state.get_mut(&task.state) {
+        if let Some(ids) = self.by_state.get_mut(&task.state()) {
             ids.remove(&task.order);
         }
         if let Some(at) = task.finished_ms {
             self.finished.remove((at, id));
         }
-        if task.state != TaskState::Succeeded {
+        if task.state() != TaskState::Succeeded {
             self.purged.release(&task);
         }
         Some(task)

@@ -223,7 +223,7 @@ fn matches(task: &Task, filter: &ListFilter, states: &BTreeSet<TaskState>) -> bo
         submitted_ms: task.submitted_ms,
         is_acknowledged: task.acknowledged.is_some(),
     };
-    (states.is_empty() || states.contains(&task.state)) && subject.matches(filter)
+    (states.is_empty() || states.contains(&task.state())) && subject.matches(filter)
 }
 
 #[cfg(test)]

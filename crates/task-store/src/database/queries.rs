@@ -92,7 +92,7 @@ impl Database {
         let newest = self.finished.range(..).rev().take(ENDED_VISITS_MAX).filter_map(|(_, id)| self.get(id));
         let mut ended: Vec<_> = newest
             .filter(|task| {
-                let kind = if task.state.is_failure() { &mut failed } else { &mut others };
+                let kind = if task.state().is_failure() { &mut failed } else { &mut others };
                 *kind += 1;
                 *kind <= count
             })
@@ -109,7 +109,7 @@ impl Database {
 
     /// Returns true if the task has changed since the revision `known`, is finished, or does not exist any more.
     pub fn has_changed(&self, id: TaskId, known: u64) -> bool {
-        self.get(id).is_none_or(|task| task.revision > known || task.state.is_final())
+        self.get(id).is_none_or(|task| task.revision > known || task.state().is_final())
     }
 
     /// Returns the views of tasks, each given with the revision that the caller knows. Tasks come without their payloads, and purged

@@ -24,7 +24,7 @@ impl Database {
         let taken = |ended: Option<u64>| ended.is_none_or(|at| at >= free_before);
         let task = self.keys.get(key).and_then(|id| self.tasks.get(id.as_u128()));
         if let Some(task) = task {
-            return taken(task.finished_ms).then_some((task.id, task.state));
+            return taken(task.finished_ms).then_some((task.id, task.state()));
         }
         let kept = self.kept_keys.get(&key_key(key)).filter(|kept| taken(Some(kept.finished_ms)))?;
         Some((kept.task, kept.state))
@@ -34,7 +34,7 @@ impl Database {
     pub fn differs(&self, id: TaskId, submitted: Fingerprint) -> Option<bool> {
         let (stored, state) = match self.get(id) {
             Some(task) => {
-                (task.spec.idempotency_key.is_some().then(|| Fingerprint::of_stored(task)), task.state)
+                (task.spec.idempotency_key.is_some().then(|| Fingerprint::of_stored(task)), task.state())
             }
             None => self.key_of(id).map(|kept| (kept.spec, kept.state))?,
         };
@@ -46,7 +46,7 @@ impl Database {
     /// succeeded names the task as a prerequisite.
     pub fn state_of(&self, id: TaskId) -> Option<TaskState> {
         let purged = || self.purged.get(id).or_else(|| self.key_of(id).map(|kept| kept.state));
-        self.get(id).map(|task| task.state).or_else(purged)
+        self.get(id).map(|task| task.state()).or_else(purged)
     }
 
     fn key_of(&self, purged: TaskId) -> Option<&Key> {
@@ -160,7 +160,7 @@ impl Database {
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));
         // An older state of this id, which a failed leader may have left, has to be replaced in any case.
         if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
-            self.purged.add(id, account, task.state, at);
+            self.purged.add(id, account, task.state(), at);
         }
         if let Some(key) = &task.spec.idempotency_key
             && self.keys.get(key) == Some(&id)
@@ -172,7 +172,7 @@ impl Database {
                 self.keep_key(Key {
                     key,
                     task: id,
-                    state: task.state,
+                    state: task.state(),
                     finished_ms: at,
                     revision,
                     spec,

@@ -12,6 +12,8 @@ use crate::record::Task;
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     steps: BTreeMap<(TaskId, u64), TaskId>,
+    /// The unfinished tasks of steps, each after the ID of its run.
+    unfinished: BTreeSet<(TaskId, TaskId)>,
     of_jobs: BTreeMap<(JobName, u64), TaskId>,
     /// The number of tasks in `steps`, by state.
     step_counts: BTreeMap<TaskState, usize>,
@@ -21,7 +23,7 @@ impl Runs {
     pub(super) fn insert(&mut self, task: &Task) {
         if let Some(step) = task.step_of() {
             self.steps.insert((step.run, task.order), task.id);
-            *self.step_counts.entry(task.state).or_default() += 1;
+            self.count(step.run, task);
         } else if let Some(job) = &task.spec.rules().job {
             self.of_jobs.insert((job.clone(), task.order), task.id);
         }
@@ -30,7 +32,7 @@ impl Runs {
     pub(super) fn remove(&mut self, task: &Task) {
         if let Some(step) = task.step_of() {
             self.steps.remove(&(step.run, task.order));
-            self.uncount(task.state);
+            self.uncount(step.run, task.id, task.state());
         } else if let Some(job) = &task.spec.rules().job {
             self.of_jobs.remove(&(job.clone(), task.order));
         }
@@ -38,13 +40,21 @@ impl Runs {
 
     /// Updates the counts after a task has left the state `from`.
     pub(super) fn moved(&mut self, task: &Task, from: TaskState) {
-        if task.step_of().is_some() {
-            self.uncount(from);
-            *self.step_counts.entry(task.state).or_default() += 1;
+        if let Some(step) = task.step_of() {
+            self.uncount(step.run, task.id, from);
+            self.count(step.run, task);
         }
     }
 
-    fn uncount(&mut self, state: TaskState) {
+    fn count(&mut self, run: TaskId, task: &Task) {
+        *self.step_counts.entry(task.state()).or_default() += 1;
+        if !task.state().is_final() {
+            self.unfinished.insert((run, task.id));
+        }
+    }
+
+    fn uncount(&mut self, run: TaskId, id: TaskId, state: TaskState) {
+        self.unfinished.remove(&(run, id));
         self.step_counts.entry(state).and_modify(|count| *count = count.saturating_sub(1));
     }
 
@@ -74,6 +84,12 @@ impl Runs {
 }
 
 impl Database {
+    /// Returns the unfinished tasks of a run, in the order of their IDs.
+    pub fn unfinished_steps(&self, run: TaskId) -> impl Iterator<Item = TaskId> {
+        let all = (run, TaskId::from_u128(0))..=(run, TaskId::from_u128(u128::MAX));
+        self.runs.unfinished.range(all).map(|(_, id)| *id)
+    }
+
     /// Returns the tasks that a run has created in all of its rounds, oldest first.
     pub fn steps_of(&self, run: &Task) -> impl Iterator<Item = &Task> + use<'_> {
         // Older tasks belong to a purged run that had the same ID.

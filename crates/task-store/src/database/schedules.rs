@@ -15,7 +15,7 @@ pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, u64), TaskId>);
 impl UnfinishedRuns {
     /// Adds or removes a task, according to its state.
     pub(super) fn update(&mut self, task: &Task) {
-        if task.state.is_final() {
+        if task.state().is_final() {
             self.remove(task);
         } else if let Some(origin) = &task.spec.origin {
             self.0.insert((origin.schedule.clone(), task.order), task.id);

@@ -6,7 +6,7 @@ use proto::{AttemptId, TaskId};
 
 use super::accounts::narrow;
 use super::ages::Ages;
-use super::{Database, Used, retention};
+use super::{Database, TaskEvent, Used, retention};
 use crate::moved::Moved;
 use crate::record::{self, Charge, Returned, Task};
 
@@ -24,7 +24,7 @@ impl Database {
         self.dirty.insert(task.id);
         self.unarchived.iter_mut().for_each(|backlog| backlog.add(&mut task));
         self.tally.count_accepted(&task);
-        self.moved.push((self.wall_ms(), Moved::of(&task, None)));
+        self.events.push(TaskEvent::Moved(self.wall_ms(), Moved::of(&task, None)));
         let id = task.id;
         let record_bytes = narrow(record::record_bytes(&task.spec) + task.spec.payload.len() as u64);
         task.charge = Charge { record_bytes, ..Charge::default() };
@@ -44,7 +44,7 @@ impl Database {
     pub(super) fn index(&mut self, task: Box<Task>) {
         self.order_next = self.order_next.max(task.order + 1);
         self.all.insert(task.order, task.id);
-        self.by_state.entry(task.state).or_default().insert(task.order, task.id);
+        self.by_state.entry(task.state()).or_default().insert(task.order, task.id);
         if let Some(key) = &task.spec.idempotency_key {
             // A key that was free again may belong to a newer task, too.
             let older =
@@ -57,12 +57,12 @@ impl Database {
         self.runs.insert(&task);
         self.unfinished_runs.update(&task);
         self.unique_tasks.update(&task);
-        if task.state != TaskState::Succeeded {
+        if task.state() != TaskState::Succeeded {
             self.purged.protect(&task);
         }
         self.usage.reweigh(&task, Used::default());
-        self.worker_tasks.moved(&task, None, Some(task.state));
-        self.tolerances.moved(&task, None, Some(task.state));
+        self.worker_tasks.moved(&task, None, Some(task.state()));
+        self.tolerances.moved(&task, None, Some(task.state()));
         self.ages.moved(&task.spec.kind, None, Ages::key(&task));
         self.failures.update(&task);
         self.tasks.insert(task.id.as_u128(), task);
@@ -74,32 +74,30 @@ impl Database {
     /// spec. These are indexed only when the task is inserted.
     pub fn change<R>(&mut self, id: TaskId, change: impl FnOnce(&mut Task) -> R) -> Option<R> {
         let task = self.tasks.get_mut(id.as_u128())?;
-        let (state, finished) = (task.state, task.finished_ms);
+        let (state, finished) = (task.state(), task.finished_ms);
         let (age, unsuccessful) = (Ages::key(task), task.unsuccessful_attempts());
         let was_acknowledged = task.acknowledged.is_some();
         let used = self.usage.before(task);
         let result = change(task);
         self.usage.reweigh(task, used);
         task.revision += 1;
-        if (task.state, task.finished_ms) != (state, finished) {
+        if (task.state(), task.finished_ms) != (state, finished) {
             task.hook_due = record::needs_hook(task, self.hook_for_all);
-            if task.state.is_failure() {
-                self.failed.insert(id);
-            }
         }
-        if task.state != state {
+        if task.state() != state {
             let wall_ms = self.wall_ms;
-            self.moved.push((task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
+            self.events
+                .push(TaskEvent::Moved(task.finished_ms.unwrap_or(wall_ms), Moved::of(task, Some(state))));
             task.step(state, finished, wall_ms);
-            if state.is_final() && !task.state.is_final() && task.is_for_worker() {
+            if state.is_final() && !task.state().is_final() && task.is_for_worker() {
                 task.retried_ms = task.not_before_ms.unwrap_or(wall_ms);
             }
             self.unfinished_runs.update(task);
             self.unique_tasks.update(task);
             self.runs.moved(task, state);
-            self.worker_tasks.moved(task, Some(state), Some(task.state));
-            self.tolerances.moved(task, Some(state), Some(task.state));
-            if task.state == TaskState::Succeeded {
+            self.worker_tasks.moved(task, Some(state), Some(task.state()));
+            self.tolerances.moved(task, Some(state), Some(task.state()));
+            if task.state() == TaskState::Succeeded {
                 self.purged.release(task);
             } else if state == TaskState::Succeeded {
                 self.purged.protect(task);
@@ -107,7 +105,7 @@ impl Database {
             if let Some(ids) = self.by_state.get_mut(&state) {
                 ids.remove(&task.order);
             }
-            self.by_state.entry(task.state).or_default().insert(task.order, id);
+            self.by_state.entry(task.state()).or_default().insert(task.order, id);
         }
         if task.finished_ms != finished {
             if let Some(at) = finished {
@@ -117,8 +115,7 @@ impl Database {
                 self.finished.insert(task);
                 self.finished.release(id);
                 self.tally.count_ended(task);
-                self.ended.push((id, task.state));
-                self.concluded.iter_mut().for_each(|concluded| concluded.push(id));
+                self.events.push(TaskEvent::Finished(id, task.state()));
             }
         }
         self.ages.moved(&task.spec.kind, age, Ages::key(task));
@@ -130,15 +127,16 @@ impl Database {
         if retention::purgeable(task).is_some_and(|end| !self.finished.is_pending(end)) {
             self.finished.resolve(id);
         }
-        if (task.state, task.finished_ms, task.acknowledged.is_some()) != (state, finished, was_acknowledged)
+        if (task.state(), task.finished_ms, task.acknowledged.is_some())
+            != (state, finished, was_acknowledged)
         {
             self.unarchived.iter_mut().for_each(|backlog| _ = backlog.remove(task));
-            task.reopened |= task.archive != 0 && task.state != state;
+            task.reopened |= task.archive != 0 && task.state() != state;
             task.archive = 0;
         }
         self.unarchived.iter_mut().for_each(|backlog| backlog.add(task));
         self.dirty.insert(id);
-        if state.is_final() != task.state.is_final() {
+        if state.is_final() != task.state().is_final() {
             if state.is_final() {
                 self.retain_inputs(id);
                 self.charge(id);

@@ -309,7 +309,7 @@ impl Database {
     /// Returns true if a task that was read from the archive may have had a later outcome that was never archived.
     pub fn may_be_outdated(&self, archived: &Task) -> bool {
         let bounds = self.unarchived.as_deref().and_then(|it| it.progress.outdated);
-        self.state_of(archived.id).is_some_and(|state| state != archived.state)
+        self.state_of(archived.id).is_some_and(|state| state != archived.state())
             || bounds.is_some_and(|it| {
                 (it.submitted_min_ms..=it.submitted_max_ms).contains(&archived.submitted_ms)
                     && archived.finished_ms <= Some(it.finished_max_ms)

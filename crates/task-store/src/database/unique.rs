@@ -21,7 +21,7 @@ impl UniqueTasks {
     pub(super) fn update(&mut self, task: &Task) {
         let Some(key) = key(&task.spec) else { return };
         // A task that has run may resume from a checkpoint and has used up retries, so it cannot stand in for a new one.
-        if matches!(task.state, TaskState::Scheduled | TaskState::Queued) && task.has_not_run() {
+        if matches!(task.state(), TaskState::Scheduled | TaskState::Queued) && task.has_not_run() {
             self.0.insert((key, task.order), task.id);
         } else {
             self.0.remove(&(key, task.order));

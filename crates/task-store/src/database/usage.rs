@@ -60,10 +60,10 @@ impl Usage {
 }
 
 fn weigh(task: &Task) -> Used {
-    if task.state.is_final() {
+    if task.state().is_final() {
         return Used::default();
     }
-    let runs = matches!(task.state, TaskState::Running | TaskState::Cancelling);
+    let runs = matches!(task.state(), TaskState::Running | TaskState::Cancelling);
     let bytes = task.body.as_ref().map_or(task.spec.payload.len() as u64, |body| body.bytes());
     Used { queued: u64::from(!runs), bytes }
 }

@@ -128,7 +128,7 @@ impl Database {
 
     /// Retains the inputs of an unfinished worker task until it finishes. Has no effect on other tasks.
     pub fn retain_inputs(&mut self, id: TaskId) {
-        let task = self.get(id).filter(|task| task.is_for_worker() && !task.state.is_final());
+        let task = self.get(id).filter(|task| task.is_for_worker() && !task.state().is_final());
         let Some(inputs) = task.and_then(|task| self.with_joins(task)).filter(|it| !it.is_empty()) else {
             return;
         };

@@ -3,7 +3,7 @@
 use proto::task::{Attempt, AttemptEnd, TaskState};
 
 use super::keys::digest;
-use super::{NEVER_STARTED, Task};
+use super::{EndCause, Task};
 
 /// Maximum length of an error pattern, in bytes. A pattern fits into a trimmed record.
 const PATTERN_BYTES_MAX: usize = 48;
@@ -14,14 +14,11 @@ const HEX_ID_BYTES_MIN: usize = 8;
 /// The pattern of a task whose record has no error message.
 const UNKNOWN: &str = "unknown error";
 
-/// The recorded end of an attempt that has postponed its task.
-pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
-
 impl Task {
     /// Returns the digest of the task's failure group, or `None` if the task is neither being retried nor an unacknowledged
     /// failure.
     pub fn failure_group(&self) -> Option<u64> {
-        let is_failing = match self.state {
+        let is_failing = match self.state() {
             TaskState::Retrying => true,
             TaskState::Queued | TaskState::Running => self.unsuccessful_attempts() > 0,
             // A failed step is retried and acknowledged through its run.
@@ -64,11 +61,8 @@ impl Task {
 
     /// Returns the attempts that ran and ended without snoozing, newest first.
     fn ended_attempts(&self) -> impl Iterator<Item = &Attempt> {
-        self.attempts.iter().rev().filter(|attempt| match &attempt.end {
-            Some(AttemptEnd::Lost { reason }) => !reason.starts_with(NEVER_STARTED),
-            Some(AttemptEnd::Failed { message }) => message != SNOOZED,
-            end => end.is_some(),
-        })
+        let counts = |end| !matches!(EndCause::of(end), Some(EndCause::NeverStarted | EndCause::Snoozed));
+        self.attempts.iter().rev().filter(move |attempt| attempt.end.as_ref().is_some_and(counts))
     }
 }
 

@@ -14,8 +14,8 @@ const KEPT: usize = 16;
 impl Task {
     /// Adds the first step to a new task's history, if the task has to wait for its start time or for other tasks.
     pub(crate) fn begin_steps(&mut self) {
-        if self.history.is_none() && matches!(self.state, TaskState::Scheduled | TaskState::Blocked) {
-            self.push_step(Step { at_ms: self.submitted_ms, state: self.state, until_ms: self.until() });
+        if self.history.is_none() && matches!(self.state(), TaskState::Scheduled | TaskState::Blocked) {
+            self.push_step(Step { at_ms: self.submitted_ms, state: self.state(), until_ms: self.until() });
         }
     }
 
@@ -25,8 +25,8 @@ impl Task {
         if let (true, Some(at_ms)) = (from.is_final(), finished_ms) {
             self.push_step(Step { at_ms, state: from, until_ms: None });
         }
-        if !self.state.is_final() && self.state != TaskState::Running {
-            self.push_step(Step { at_ms, state: self.state, until_ms: self.until() });
+        if !self.state().is_final() && self.state() != TaskState::Running {
+            self.push_step(Step { at_ms, state: self.state(), until_ms: self.until() });
         }
     }
 
@@ -54,7 +54,7 @@ impl Task {
     }
 
     fn until(&self) -> Option<u64> {
-        self.not_before_ms.filter(|_| matches!(self.state, TaskState::Scheduled | TaskState::Retrying))
+        self.not_before_ms.filter(|_| matches!(self.state(), TaskState::Scheduled | TaskState::Retrying))
     }
 
     fn push_step(&mut self, step: Step) {

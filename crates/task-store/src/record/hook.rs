@@ -18,7 +18,12 @@ pub fn hook_of(task: &Task) -> Option<TaskId> {
 pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
     let own = || task.spec.rules().on_failure.as_deref().map(|command| !command.is_empty());
     let has_command = || own().unwrap_or(for_all && task.step_of().is_none()) && hook_of(task).is_none();
-    task.state.is_failure() && (task.spec.rules().on_failure_kind.is_some() || has_command())
+    task.state().is_failure() && (task.spec.rules().on_failure_kind.is_some() || has_command())
+}
+
+/// Returns true if the task names a command to run after its failure.
+pub fn has_own_hook(spec: &proto::task::TaskSpec) -> bool {
+    spec.rules().on_failure.as_ref().is_some_and(|command| !command.is_empty())
 }
 
 impl Task {

@@ -5,10 +5,8 @@ use std::time::Duration;
 use proto::schedule::{RecentRun, Run};
 use proto::task::{AttemptEnd, Rate, TaskState};
 
+use super::EndCause;
 use super::task::{ATTEMPTS_KEPT, Task};
-
-/// Prefix of the recorded end of an attempt that no runner ever started.
-pub const NEVER_STARTED: &str = "never started: ";
 
 /// Divisor of a disconnect tolerance that gives the allowance for clock drift. It covers two clocks that NTP slews in opposite
 /// directions at its maximum of 500 ppm. `tasks.drift` covers only the fence.
@@ -98,12 +96,12 @@ impl Task {
     /// started. A manual retry sets `not_before_ms`.
     pub fn was_interrupted(&self) -> bool {
         let ended_ms = self.attempts.last().and_then(|attempt| attempt.ended_ms);
-        self.state == TaskState::Queued && ended_ms > self.not_before_ms
+        self.state() == TaskState::Queued && ended_ms > self.not_before_ms
     }
 
     /// Returns true if the task or any of its recorded attempts has succeeded.
     pub fn has_succeeded(&self) -> bool {
-        self.state == TaskState::Succeeded
+        self.state() == TaskState::Succeeded
             || self.attempts.iter().any(|attempt| attempt.end.as_ref().is_some_and(AttemptEnd::is_success))
     }
 
@@ -114,7 +112,7 @@ impl Task {
 
     /// Returns true if the task has finished without success, or without its result.
     pub fn can_be_retried(&self) -> bool {
-        self.state.is_final() && (self.state != TaskState::Succeeded || self.has_lost_result())
+        self.state().is_final() && (self.state() != TaskState::Succeeded || self.has_lost_result())
     }
 
     /// Returns true if the task may have left a final state: by a manual retry, or by a late report of its success.
@@ -130,7 +128,7 @@ impl Task {
 
     /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.
     pub fn was_cancelled_by_dependency(&self) -> bool {
-        self.state == TaskState::Cancelled && self.note.is_some() && !self.spec.rules().after.is_empty()
+        self.state() == TaskState::Cancelled && self.note.is_some() && !self.spec.rules().after.is_empty()
     }
 
     /// Returns true if the task ended before the conditions of its dependencies were met.
@@ -142,8 +140,7 @@ impl Task {
     /// Returns true if the record shows that no runner has started the attempt with this number.
     pub fn never_started(&self, number: u32) -> bool {
         match self.attempt(number).map(|attempt| &attempt.end) {
-            Some(Some(AttemptEnd::Lost { reason })) => reason.starts_with(NEVER_STARTED),
-            Some(_) => false,
+            Some(end) => end.as_ref().and_then(EndCause::of) == Some(EndCause::NeverStarted),
             // A record that was never full drops only attempts that never started, and those whose ends were reported.
             None => number > self.attempt_count || self.attempt_count as usize <= ATTEMPTS_KEPT,
         }
@@ -156,7 +153,7 @@ impl Task {
 
     /// Returns true if no recorded attempt of the task but `number` was ever started by a runner.
     pub fn runs_first(&self, number: u32) -> bool {
-        let never = |end: &AttemptEnd| matches!(end, AttemptEnd::Lost { reason } if reason.starts_with(NEVER_STARTED));
+        let never = |end: &AttemptEnd| EndCause::of(end) == Some(EndCause::NeverStarted);
         let mut others = self.attempts.iter().filter(|attempt| attempt.number != number);
         others.all(|attempt| attempt.end.as_ref().is_some_and(never))
     }
@@ -171,7 +168,7 @@ impl Task {
             task: self.id,
             tick_ms: origin.tick_ms,
             triggered: origin.triggered,
-            state: self.state,
+            state: self.state(),
             ended_ms: self.finished_ms?,
             node: last.map(|attempt| attempt.node.clone()),
             detail: self.note.as_deref().map(str::to_owned).or(end),
@@ -184,7 +181,7 @@ impl Task {
         let until_ms = self.attempts.last().and_then(|last| last.ended_ms).unwrap_or(ended_ms);
         let last = self.started_ms().map(|from_ms| (from_ms, until_ms));
         Some(RecentRun {
-            state: self.state,
+            state: self.state(),
             at_ms: last.map_or(ended_ms, |(from, _)| from),
             took_ms: last.map(|(from, until)| until.saturating_sub(from)),
         })

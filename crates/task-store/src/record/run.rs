@@ -40,7 +40,7 @@ impl Task {
     /// late report has since turned the task into a success.
     pub fn first_outcome(&self) -> TaskState {
         let steps = self.history.iter().flat_map(|history| &history.steps);
-        steps.map(|step| step.state).find(|state| state.is_final()).unwrap_or(self.state)
+        steps.map(|step| step.state).find(|state| state.is_final()).unwrap_or(self.state())
     }
 
     /// Returns the time at which the run or the latest attempt started, in Unix milliseconds.

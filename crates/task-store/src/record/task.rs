@@ -1,5 +1,8 @@
 //! The record of a task.
 
+mod restored;
+mod transition;
+
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::history::Steps;
@@ -8,6 +11,7 @@ use proto::progress::{self, Checkpoint};
 use proto::task::{Attempt, AttemptEnd, Dependency, TaskSpec, TaskState, TaskView};
 use serde::{Deserialize, Serialize};
 
+pub use self::transition::Transition;
 use super::{Charge, Returned, RunRecord, compact};
 
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
@@ -37,7 +41,11 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleted_body_crc: Option<u32>,
     /// Current state.
-    pub state: TaskState,
+    #[cfg(not(test))]
+    state: TaskState,
+    /// Tests of the indices build arbitrary records.
+    #[cfg(test)]
+    pub(crate) state: TaskState,
     /// Time of submission, in milliseconds since 1970.
     pub submitted_ms: u64,
     /// Time at which the task reached its final state, in milliseconds since 1970.
@@ -175,17 +183,6 @@ impl Task {
         let body = self.body.take_if(|_| !is_retained)?;
         self.deleted_body_crc = self.spec.idempotency_key.is_some().then(|| body.crc());
         Some(body)
-    }
-
-    /// Puts the task into a final state, and clears the fields that only an unfinished task needs.
-    pub fn finish(&mut self, state: TaskState, wall_ms: u64) {
-        self.state = state;
-        self.finished_ms = Some(wall_ms);
-        self.not_before_ms = None;
-        self.waits_for = Vec::new();
-        if state == TaskState::Succeeded {
-            self.checkpoint = None;
-        }
     }
 
     /// Returns the attempt with this number. Old attempts may have been dropped from the record.

@@ -4,13 +4,7 @@ use proto::task::{Attempt, AttemptEnd};
 
 use super::failure::pattern;
 use super::history::decisive_steps;
-use super::{NEVER_STARTED, Returned, Task};
-
-/// Prefix of the reason for a loss that a worker reports. The rest is the worker's text, which is not for every reader.
-pub const LOST_BY_WORKER: &str = "the worker lost the attempt";
-
-/// Prefix of the reason for an attempt that its worker has returned unfinished.
-pub const RELEASED_BY_WORKER: &str = "the worker released the attempt";
+use super::{EndCause, Returned, Task};
 
 /// Length of an error message in a trimmed record, in bytes. It is enough to tell errors apart.
 const MESSAGE_BYTES_MAX: usize = 64;
@@ -51,8 +45,8 @@ impl Task {
 fn may_succeed(attempt: &Attempt) -> bool {
     match &attempt.end {
         None => true,
-        Some(AttemptEnd::Lost { reason }) => {
-            ![NEVER_STARTED, LOST_BY_WORKER, RELEASED_BY_WORKER].iter().any(|it| reason.starts_with(it))
+        Some(end @ AttemptEnd::Lost { .. }) => {
+            matches!(EndCause::of(end), None | Some(EndCause::NodeStopped))
         }
         Some(end) => end.is_success(),
     }

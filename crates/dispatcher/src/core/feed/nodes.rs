@@ -1,4 +1,4 @@
-//! News of nodes, found by comparing their states from time to time.
+//! Events of nodes, found by comparing their states from time to time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,11 +6,10 @@ use std::time::Duration;
 use clock::Instant;
 use proto::NodeId;
 use proto::operate::NodeState;
+use task_engine::{Now, by_clause};
 
-use super::words::by;
-use crate::changes::News;
+use crate::changes::FeedEvent;
 use crate::core::Core;
-use crate::effect::Now;
 
 /// Time between two comparisons.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -32,8 +31,8 @@ impl NodesSeen {
 }
 
 impl Core {
-    /// Returns what has happened to nodes since the last call. Usually it is too early to look, and there is nothing.
-    pub(in crate::core) fn news_of_nodes(&mut self, now: Now) -> Vec<News> {
+    /// Returns what has happened to nodes since the last call. Usually it is too early to check, and there is nothing.
+    pub(crate) fn node_events(&mut self, now: Now) -> Vec<FeedEvent> {
         if now.at < self.nodes_seen.next {
             return Vec::new();
         }
@@ -41,31 +40,31 @@ impl Core {
         let first = std::mem::replace(&mut self.nodes_seen.first, false);
         let before = std::mem::take(&mut self.nodes_seen.states);
         let (mut states, mut news) = (BTreeMap::new(), Vec::new());
-        for (node, runner) in self.fleet.iter() {
+        for (node, runner) in self.engine.fleet().iter() {
             let was = before.get(node).copied();
-            let is = self.node_state(now, node, Some(runner));
+            let is = self.engine.node_state(now, node, Some(runner));
             let joins = !first && is == NodeState::Silent && matches!(was, None | Some(NodeState::Gone));
             // The first heartbeat of a node that has just joined is on the way.
             let is = if joins { was } else { Some(is) };
             let Some(is) = is else { continue };
             states.insert(node.clone(), is);
             if was != Some(is)
-                && let Some(words) = self.node_words(node, was, is, first)
+                && let Some(words) = self.node_message(node, was, is, first)
             {
-                news.push(News::Node(node.clone(), is.as_str(), words));
+                news.push(FeedEvent::Node(node.clone(), is.as_str(), words));
             }
         }
         let left =
             before.iter().filter(|(node, state)| **state != NodeState::Gone && !states.contains_key(*node));
         news.extend(left.map(|(node, _)| {
-            News::Node(node.clone(), NodeState::Gone.as_str(), "left the cluster".to_owned())
+            FeedEvent::Node(node.clone(), NodeState::Gone.as_str(), "left the cluster".to_owned())
         }));
         self.nodes_seen.states = states;
         news
     }
 
-    /// Describes a node's new state, as the end of a sentence that begins with its name. None if it is no news.
-    fn node_words(
+    /// Describes a node's new state, as the end of a sentence that begins with its name. None if it is not worth reporting.
+    fn node_message(
         &self,
         node: &NodeId,
         was: Option<NodeState>,
@@ -73,7 +72,7 @@ impl Core {
         first: bool,
     ) -> Option<String> {
         let words = match (was, is) {
-            // Nodes that worked before this leader are no news.
+            // Nodes that worked before this leader are not reported.
             (None, NodeState::Ready | NodeState::Draining | NodeState::Drained | NodeState::Stopping)
                 if first =>
             {
@@ -81,14 +80,14 @@ impl Core {
             }
             (Some(NodeState::Draining), NodeState::Drained) => "is drained and has no running tasks",
             (_, NodeState::Draining | NodeState::Drained) => {
-                let said = self.db.settings().drain(node).map(|drain| &drain.said);
-                return Some(format!("is drained{}", said.map(by).unwrap_or_default()));
+                let said = self.db().settings().drain(node).map(|drain| &drain.said);
+                return Some(format!("is drained{}", said.map(by_clause).unwrap_or_default()));
             }
             (None | Some(NodeState::Gone), NodeState::Ready) => "joined the cluster",
             (Some(NodeState::Silent), NodeState::Ready) => "is sending heartbeats again",
             (Some(_), NodeState::Ready) => "is accepting tasks again",
             (_, NodeState::Stopping) => {
-                let runner = self.fleet.get(node);
+                let runner = self.engine.fleet().get(node);
                 match runner.and_then(|runner| runner.fault()) {
                     Some(_) => "cannot run tasks; see taskd cluster status",
                     None => "is shutting down",

@@ -3,45 +3,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use attempts::{Budget, Fence, attempt_id};
 use clock::Instant;
 use lifecycle::Progress;
+use placement::MemberInfo;
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, OutcomeReport};
 use proto::runner::{Capacity, Outcome};
 use proto::task::{AttemptEnd, Condition, Dependency, LostPolicy, Rules, TaskSpec, TaskState};
-use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
+use proto::{Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use task_store::{Database, Retention};
+use task_engine::Now;
+use task_engine::testing::settings;
+use task_store::Database;
 
-use crate::attempt::{Budget, attempt_id};
-use crate::core::{Core, Settings};
-use crate::effect::Now;
-use crate::fence::Fence;
-use crate::members::MemberInfo;
+use crate::core::Core;
 use crate::storage::Live;
 
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
-
-/// Of a leader that forgets little.
-pub(super) fn settings() -> Settings {
-    Settings {
-        token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
-        fence_after: Duration::from_secs(30),
-        retention: Retention { count: 1_000, age: Duration::from_secs(1_000), ..Retention::default() },
-        disconnect_tolerance_max: Duration::from_secs(3_600),
-        ledger: None,
-        archive_backlog_bytes: None,
-        queue_tasks_max: 100_000,
-        payload_inline_max: 64,
-        priority_ageing: Duration::from_secs(60),
-        on_failure: Default::default(),
-        levels: tokio::sync::watch::channel(Default::default()).1,
-        absent: tokio::sync::watch::channel(Default::default()).1,
-        metrics: Default::default(),
-        failpoints: failpoints::Failpoints::none(),
-    }
-}
 
 /// A leader with one runner of `slots` slots, which was heard of.
 struct Lone {
@@ -54,7 +34,7 @@ struct Lone {
 impl Lone {
     fn new(slots: u32) -> Self {
         let mut lone = Self::over(Database::default(), slots);
-        lone.core.members(NOW, &[lone.member()]);
+        lone.core.engine.members(NOW, &[lone.member()]);
         let grant = lone.beat(None);
         lone.beat(Some(grant));
         lone
@@ -90,8 +70,8 @@ impl Lone {
             reports: vec![],
             farewell: None,
         };
-        let reply = self.core.heartbeat(NOW, beat).expect("answered");
-        self.core.answered(NOW, &self.node, self.incarnation);
+        let reply = self.core.engine.heartbeat(NOW, beat).expect("answered");
+        self.core.engine.acknowledged(NOW, &self.node, self.incarnation);
         reply.grant
     }
 
@@ -99,19 +79,19 @@ impl Lone {
         let id = TaskId::from_u128(u128::from(n) << 64);
         let mut spec = TaskSpec::new("noop", vec![]);
         change(&mut spec);
-        let submitted = self.core.submit(NOW, vec![(Submission { id, spec }, None)], &mut 1_000_000);
+        let submitted = self.core.engine.submit(NOW, vec![(Submission { id, spec }, None)], &mut 1_000_000);
         assert_eq!(submitted, [Submitted::Accepted { id }]);
         id
     }
 
     fn state(&self, id: TaskId) -> TaskState {
-        self.core.db.get(id).expect("accepted").state
+        self.core.db().get(id).expect("accepted").state()
     }
 }
 
 /// Gives the core a log of this size, with the default proportion of reserve.
 pub(super) fn set_budget(core: &mut Core, budget_bytes: u64) {
-    let bytes = core.db.required_bytes() + core.db.finished_bytes();
+    let bytes = core.db().required_bytes() + core.db().finished_bytes();
     let log = proto::status::LogStatus {
         bytes,
         live_bytes: bytes,
@@ -120,7 +100,7 @@ pub(super) fn set_budget(core: &mut Core, budget_bytes: u64) {
         limit: None,
         key_bytes: None,
     };
-    core.measure(log, budget_bytes / 8);
+    core.engine.measure(log, budget_bytes / 8);
 }
 
 #[test]
@@ -135,7 +115,7 @@ fn many_heads_that_fit_nowhere_do_not_starve_what_is_behind_them() {
     let last = lone.submit(20_000, |_| ());
     for _ in 0..4 {
         // Something is always due in a busy cluster.
-        lone.core.dispatch_due = true;
+        *lone.core.engine.internals().dispatch_due = true;
         lone.core.dispatch(NOW);
     }
     assert_eq!(lone.state(last), TaskState::Running);
@@ -146,7 +126,7 @@ fn attempts_that_have_ended_leave_no_timer() {
     let mut lone = Lone::new(1);
     let id = lone.submit(1, |spec| spec.run_timeout_ms = Some(24 * 3_600_000));
     lone.core.dispatch(NOW);
-    assert_eq!((lone.state(id), lone.core.waiting.timers()), (TaskState::Running, 1));
+    assert_eq!((lone.state(id), lone.core.engine.waiting().timers()), (TaskState::Running, 1));
     let (attempt, end) = (attempt_id(id, 1), AttemptEnd::Exited { code: 0 });
     let outcome = Outcome {
         attempt,
@@ -163,8 +143,8 @@ fn attempts_that_have_ended_leave_no_timer() {
     };
     let report =
         OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes: vec![outcome] };
-    assert_eq!(lone.core.outcomes(NOW, report), [attempt]);
-    assert_eq!((lone.state(id), lone.core.waiting.timers()), (TaskState::Succeeded, 0));
+    assert_eq!(lone.core.engine.outcomes(NOW, report), [attempt]);
+    assert_eq!((lone.state(id), lone.core.engine.waiting().timers()), (TaskState::Succeeded, 0));
 }
 
 #[test]
@@ -178,11 +158,12 @@ fn killed_leftovers_are_bounded_stored_and_explained() {
     });
     let outcomes = vec![serde_json::from_value(outcome).expect("an outcome")];
     lone.core
+        .engine
         .outcomes(NOW, OutcomeReport { node: lone.node.clone(), incarnation: lone.incarnation, outcomes });
-    let changes = lone.core.db.take_changes().into_iter();
+    let changes = lone.core.engine.internals().db.take_changes().into_iter();
     let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
     let next = Lone::over(Database::replay(live).expect("readable"), 1);
-    let task = next.core.db.get(id).expect("retained");
+    let task = next.core.db().get(id).expect("retained");
     assert_eq!(
         next.core.why(NOW, task, false).reason,
         "attempt 1 succeeded; taskd killed 2 leftover processes (gzip, xxxxxxxxxxxxxxx) after the main process exited"
@@ -208,14 +189,14 @@ fn an_attempt_that_still_waits_to_be_sent_is_not_overdue() {
     let id = lone.submit(1, |spec| spec.run_timeout_ms = Some(1_000));
     lone.core.dispatch(NOW);
     lone.core.tick(Now { at: NOW.at + Duration::from_secs(20), ..NOW });
-    assert!(!lone.core.attempts.get(attempt_id(id, 1)).expect("open").overdue);
-    assert_eq!(lone.core.waiting.timers(), 1, "its time is still watched");
+    assert!(!lone.core.engine.attempts().get(attempt_id(id, 1)).expect("open").overdue);
+    assert_eq!(lone.core.engine.waiting().timers(), 1, "its time is still watched");
 }
 
 #[test]
 fn nothing_is_assigned_before_the_grant_is_known_to_have_arrived() {
     let mut lone = Lone::over(Database::default(), 1);
-    lone.core.members(NOW, &[lone.member()]);
+    lone.core.engine.members(NOW, &[lone.member()]);
     let grant = lone.beat(None);
     let id = lone.submit(1, |_| ());
     lone.core.dispatch(NOW);
@@ -239,7 +220,7 @@ fn heartbeats_use_up_no_grants() {
 #[test]
 fn what_has_ended_is_not_forgotten_before_those_behind_it_were_told() {
     let mut lone = Lone::new(1);
-    lone.core.settings.retention.count = 0;
+    lone.core.engine.internals().settings.retention.count = 0;
     let first = lone.submit(1, |_| ());
     let after = Dependency { task: first, on: Condition::Success };
     let behind: Vec<_> = (2..5_000)
@@ -250,17 +231,22 @@ fn what_has_ended_is_not_forgotten_before_those_behind_it_were_told() {
         })
         .collect();
     lone.core.dispatch(NOW);
-    lone.core.settle(NOW, attempt_id(first, 1), AttemptEnd::Exited { code: 0 }, Budget::Counts);
+    lone.core.engine.finish_attempt(
+        NOW,
+        attempt_id(first, 1),
+        AttemptEnd::Exited { code: 0 },
+        Budget::Counts,
+    );
     let later = Now { wall_ms: NOW.wall_ms + 10_000, ..NOW };
     for _ in 0..2 {
         lone.core.tick(later);
-        assert!(lone.core.db.get(first).is_some());
+        assert!(lone.core.db().get(first).is_some());
         lone.core.dispatch(NOW);
     }
     assert!(behind.iter().any(|id| lone.state(*id) == TaskState::Blocked), "a turn stays short");
     lone.core.dispatch(NOW);
     lone.core.tick(later);
-    assert!(lone.core.db.get(first).is_none());
+    assert!(lone.core.db().get(first).is_none());
     assert!(behind.iter().all(|id| lone.state(*id) != TaskState::Blocked));
 }
 
@@ -275,14 +261,19 @@ fn a_start_that_comes_to_nothing_does_not_count_as_a_wait() {
     });
     lone.core.dispatch(NOW);
     let hour = later(3_600_000);
-    lone.core.settle(hour, attempt_id(first, 1), AttemptEnd::Exited { code: 0 }, Budget::Counts);
-    lone.core.deliver_completions(hour);
+    lone.core.engine.finish_attempt(
+        hour,
+        attempt_id(first, 1),
+        AttemptEnd::Exited { code: 0 },
+        Budget::Counts,
+    );
+    lone.core.engine.deliver_completions(hour);
     let node = lone.node.clone();
-    lone.core.fleet.answered(&node, lone.incarnation, hour.at);
+    lone.core.engine.internals().fleet.acknowledged(&node, lone.incarnation, hour.at);
     lone.core.dispatch(hour);
     assert_eq!(lone.state(behind), TaskState::Running);
-    lone.core.never_started(hour, attempt_id(behind, 1), "no slot was free");
-    lone.core.fleet.revoke(&node, lone.incarnation, hour.at);
+    lone.core.engine.never_started(hour, attempt_id(behind, 1), "no slot was free");
+    lone.core.engine.internals().fleet.revoke(&node, lone.incarnation, hour.at);
     for (ms, expected) in
         [(3_600_200, TaskState::Queued), (3_659_000, TaskState::Queued), (3_661_000, TaskState::TimedOut)]
     {
@@ -296,7 +287,8 @@ fn records_leave_out_what_every_reader_fills_in() {
     let mut lone = Lone::new(1);
     let id = lone.submit(1, |_| ());
     lone.core.dispatch(NOW);
-    let record = lone.core.db.take_changes().into_iter().find(|change| change.key == id.as_u128());
+    let record =
+        lone.core.engine.internals().db.take_changes().into_iter().find(|change| change.key == id.as_u128());
     let record = record.and_then(|change| change.body).expect("accepted");
     assert!(record.len() < 320, "{} bytes", record.len());
 }
@@ -308,15 +300,15 @@ fn a_new_leader_gives_nobody_up_before_it_can_know_the_members() {
         let mut first = Lone::new(1);
         let id = first.submit(1, |spec| spec.on_lost = LostPolicy::RequeueNow);
         first.core.dispatch(NOW);
-        let changes = first.core.db.take_changes().into_iter();
+        let changes = first.core.engine.internals().db.take_changes().into_iter();
         let live = changes.filter_map(|c| Some(Live { key: c.key, revision: c.revision, body: c.body? }));
         let db = Database::replay(live).expect("readable");
         let mut next = Lone::over(db, 1);
-        next.core.members(NOW, &[]);
+        next.core.engine.members(NOW, &[]);
         next.core.dispatch(NOW);
         assert_eq!(next.state(id), TaskState::Running, "it has just begun to look");
         if joined {
-            next.core.members(NOW, &[next.member()]);
+            next.core.engine.members(NOW, &[next.member()]);
         }
         next.core.dispatch(Now { at: NOW.at + Duration::from_secs(1), ..NOW });
         assert_eq!(next.state(id), if joined { TaskState::Running } else { TaskState::Queued });

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use attempts::Fence;
 use clock::Instant;
 use lifecycle::Progress;
+use placement::MemberInfo;
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, OutcomeReport};
 use proto::runner::{Capacity, Outcome};
@@ -12,13 +14,11 @@ use proto::task::{AttemptEnd, TaskSpec};
 use proto::{AttemptId, Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_engine::testing::settings;
+use task_engine::{Now, Settings};
 use task_store::Database;
 
-use super::bounds::settings;
-use crate::core::{Core, Settings};
-use crate::effect::Now;
-use crate::fence::Fence;
-use crate::members::MemberInfo;
+use crate::core::Core;
 use crate::storage::Live;
 
 const LIFE: Incarnation = Incarnation::from_u128(1);
@@ -80,7 +80,7 @@ impl Cluster {
             incarnation: LIFE,
             labels: BTreeMap::new(),
         });
-        self.core.members(self.now(), &members.collect::<Vec<_>>());
+        self.core.engine.members(self.now(), &members.collect::<Vec<_>>());
     }
 
     pub(super) fn beat(&mut self, index: usize) {
@@ -101,15 +101,16 @@ impl Cluster {
                 reports: vec![],
                 farewell: None,
             };
-            node.grant = self.core.heartbeat(now, beat).map(|reply| reply.grant);
-            self.core.answered(now, &node.id, LIFE);
+            node.grant = self.core.engine.heartbeat(now, beat).map(|reply| reply.grant);
+            self.core.engine.acknowledged(now, &node.id, LIFE);
         }
     }
 
     pub(super) fn submit(&mut self, spec: TaskSpec) {
         self.submitted += 1;
         let id = TaskId::from_u128(u128::from(self.submitted) << 64);
-        let answer = self.core.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
+        let answer =
+            self.core.engine.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
         // It is refused while no node runs its kind.
         assert!(matches!(answer[..], [Submitted::Accepted { .. } | Submitted::Refused(_)]), "{answer:?}");
     }
@@ -124,7 +125,7 @@ impl Cluster {
                 }
             }
             let now = self.now();
-            self.core.set_wall(now.wall_ms);
+            self.core.engine.set_wall(now.wall_ms);
             self.core.tick(now);
             self.core.take_effects();
             self.core.run_schedules(now, &mut 1_000_000);
@@ -138,10 +139,10 @@ impl Cluster {
         let changes = self.core.take_changes().into_iter();
         let live = changes.filter_map(|it| Some(Live { key: it.key, revision: it.revision, body: it.body? }));
         let db = Database::replay(live).expect("readable");
-        let (mut settings, now) = (self.core.settings.clone(), self.now());
+        let (mut settings, now) = (self.core.engine.settings().clone(), self.now());
         settings.token.epoch.0 += 1;
         let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::ZERO);
-        let (rng, fresh) = (StdRng::seed_from_u64(2), self.core.fleet.fresh);
+        let (rng, fresh) = (StdRng::seed_from_u64(2), self.core.engine.fleet().fresh);
         self.core = Core::recover(settings, db, fence, fresh, rng, now, &Progress::default());
         self.members();
         (0..self.nodes.len()).for_each(|index| self.beat(index));
@@ -154,7 +155,9 @@ impl Cluster {
 
     /// Reports the success of an attempt with these times of the runner's clock.
     pub(super) fn end_at(&mut self, attempt: AttemptId, started_ms: Option<u64>, ended_ms: u64) {
-        let Some(node) = self.core.attempts.get(attempt).map(|open| open.node.clone()) else { return };
+        let Some(node) = self.core.engine.attempts().get(attempt).map(|open| open.node.clone()) else {
+            return;
+        };
         let outcome = Outcome {
             attempt,
             end: AttemptEnd::Exited { code: 0 },
@@ -168,6 +171,8 @@ impl Cluster {
             result: None,
             tail: None,
         };
-        self.core.outcomes(self.now(), OutcomeReport { node, incarnation: LIFE, outcomes: vec![outcome] });
+        self.core
+            .engine
+            .outcomes(self.now(), OutcomeReport { node, incarnation: LIFE, outcomes: vec![outcome] });
     }
 }

@@ -42,6 +42,8 @@ fn fail(cluster: &mut Cluster, count: usize, command: &str) {
         // A submission with a hook needs a higher level than this cluster has.
         cluster
             .core
+            .engine
+            .internals()
             .db
             .change(id, |task| task.spec.rules.get_or_insert_default().on_failure = Some(command.to_owned()));
     }
@@ -50,15 +52,16 @@ fn fail(cluster: &mut Cluster, count: usize, command: &str) {
 
 /// Returns the number of running hooks and of other running tasks.
 fn running(cluster: &Cluster) -> (usize, usize) {
-    let tasks = cluster.core.attempts.iter().filter_map(|(attempt, _)| cluster.core.db.get(attempt.task));
+    let tasks =
+        cluster.core.engine.attempts().iter().filter_map(|(attempt, _)| cluster.core.db().get(attempt.task));
     let hooks = tasks.filter_map(hook_of).count();
-    (hooks, cluster.core.attempts.len() - hooks)
+    (hooks, cluster.core.engine.attempts().len() - hooks)
 }
 
 fn end_one(cluster: &mut Cluster, is_hook: bool) {
-    let mut attempts = cluster.core.attempts.iter().map(|(attempt, _)| attempt);
+    let mut attempts = cluster.core.engine.attempts().iter().map(|(attempt, _)| attempt);
     let attempt =
-        attempts.find(|attempt| cluster.core.db.get(attempt.task).and_then(hook_of).is_some() == is_hook);
+        attempts.find(|attempt| cluster.core.db().get(attempt.task).and_then(hook_of).is_some() == is_hook);
     drop(attempts);
     cluster.end(attempt.expect("one runs"));
     cluster.pass(100);
@@ -111,7 +114,7 @@ fn a_runner_of_an_earlier_release_gets_hooks_only_in_regular_slots() {
     end_one(&mut cluster, false);
     assert_eq!(running(&cluster), (1, 1));
     assert_eq!(cluster.core.runners(cluster.now())[0].slots.free, 0);
-    assert_eq!(cluster.core.hook_slots.waiting().total(), 1);
+    assert_eq!(cluster.core.engine.hook_slots().waiting().total(), 1);
 }
 
 #[test]
@@ -123,7 +126,7 @@ fn quotas_reservations_and_a_taken_limit_do_not_delay_a_hook() {
     let placing = Some(Box::new(Placing { slots: 9, ..Placing::default() }));
     cluster.submit(TaskSpec { priority: 100, ..task(Rules { placing, ..Rules::default() }) });
     fail(&mut cluster, 1, "pages");
-    assert!(cluster.core.fleet.is_gathering());
+    assert!(cluster.core.engine.fleet().is_gathering());
     assert_eq!(running(&cluster), (1, 8));
 
     let quota = Quota { running: Some(1), per_node: Some(1), ..Quota::default() };
@@ -135,13 +138,13 @@ fn quotas_reservations_and_a_taken_limit_do_not_delay_a_hook() {
 #[test]
 fn a_full_queue_admits_a_bounded_number_of_hooks() {
     let mut cluster = full([node(1)]);
-    cluster.core.settings.on_failure.command = Some("pages".to_owned());
-    cluster.core.db.set_hook_for_all(true);
+    cluster.core.engine.internals().settings.on_failure.command = Some("pages".to_owned());
+    cluster.core.engine.internals().db.set_hook_for_all(true);
     (0..100).for_each(|_| cluster.submit(task(Rules { queue_timeout_ms: Some(1), ..Rules::default() })));
-    cluster.core.settings.queue_tasks_max = 1;
+    cluster.core.engine.internals().settings.queue_tasks_max = 1;
     cluster.pass(200);
-    assert_eq!(cluster.core.db.iter().filter(|task| task.state == TaskState::TimedOut).count(), 100);
-    assert_eq!(cluster.core.db.iter().filter_map(hook_of).count(), 64);
+    assert_eq!(cluster.core.db().iter().filter(|task| task.state() == TaskState::TimedOut).count(), 100);
+    assert_eq!(cluster.core.db().iter().filter_map(hook_of).count(), 64);
 }
 
 #[test]
@@ -168,7 +171,7 @@ fn a_submitted_task_cannot_pass_for_a_hook() {
     let spec = TaskSpec { idempotency_key: Some(key.clone()), ..TaskSpec::new("exec", payload) };
     let both = [hook_task(&key), TaskId::from_u128(77 << 64)]
         .map(|id| (Submission { id, spec: spec.clone() }, None));
-    let answers = cluster.core.submit(cluster.now(), both.to_vec(), &mut 1_000_000);
+    let answers = cluster.core.engine.submit(cluster.now(), both.to_vec(), &mut 1_000_000);
     assert!(matches!(answers[..], [Submitted::Refused(_), Submitted::Accepted { .. }]), "{answers:?}");
     cluster.pass(100);
     assert_eq!(running(&cluster), (0, 1));
@@ -180,22 +183,27 @@ fn the_hooks_of_one_kind_neither_displace_nor_delay_those_of_another() {
     for slots in [0, 16] {
         let mut cluster = if slots == 0 { full([node(1)]) } else { Cluster::new([node(slots)]) };
         let levels = Levels { cluster: level::THIRD, members: Vec::new() };
-        cluster.core.settings.levels = tokio::sync::watch::channel(levels.into()).1;
+        cluster.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels.into()).1;
         let quota = Quota { queued: Some(1), ..Quota::default() };
-        cluster.core.db.change_settings(|settings| settings.set_quota("exec", Some(quota)));
-        cluster.core.db.recount_usage();
+        cluster
+            .core
+            .engine
+            .internals()
+            .db
+            .change_settings(|settings| settings.set_quota("exec", Some(quota)));
+        cluster.core.engine.internals().db.recount_usage();
         let last = TaskId::from_u128(100);
         for id in (1..=100).map(TaskId::from_u128) {
             let kind = if id == last { "pay" } else { "flood" }.to_owned();
             let spec =
                 TaskSpec { kind, ..task(Rules { on_failure: Some("page".to_owned()), ..Rules::default() }) };
-            cluster.core.db.insert(Task::new(id, spec, None, cluster.ms));
-            cluster.core.db.change(id, |task| task.finish(TaskState::Failed, cluster.ms));
+            cluster.core.engine.internals().db.insert(Task::new(id, spec, None, cluster.ms));
+            cluster.core.engine.internals().db.change(id, |task| task.finish(TaskState::Failed, cluster.ms));
             cluster.pass(100);
         }
-        assert_eq!(cluster.core.hook_slots.waiting().total(), 65);
-        let hook = hook_task(&hook_key(cluster.core.db.get(last).expect("retained")));
+        assert_eq!(cluster.core.engine.hook_slots().waiting().total(), 65);
+        let hook = hook_task(&hook_key(cluster.core.db().get(last).expect("retained")));
         (0..3).for_each(|_| end_one(&mut cluster, true));
-        assert_eq!(cluster.core.db.get(hook).map(|hook| hook.attempt_count), Some(1), "{slots} slots");
+        assert_eq!(cluster.core.db().get(hook).map(|hook| hook.attempt_count), Some(1), "{slots} slots");
     }
 }

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use attempts::Fence;
 use clock::Instant;
 use lifecycle::Progress;
+use notices::Failure;
 use proto::TaskId;
 use proto::api::Submission;
 use proto::task::{Rules, TaskSpec, TaskState};
+use task_engine::testing::settings;
+use task_engine::{Now, Settings};
 use task_store::Database;
 
-use super::bounds::settings;
 use crate::OnFailure;
-use crate::core::{Core, Settings};
-use crate::effect::{Effect, Now};
-use crate::failures::Failure;
-use crate::fence::Fence;
+use crate::core::Core;
 use crate::storage::{Change, Live};
 
 const FENCE: Duration = Duration::from_secs(30);
@@ -47,19 +47,17 @@ fn leader(log: &[Change]) -> Core {
 
 /// What is named in the log once everything until now has committed.
 fn told(core: &mut Core) -> Vec<Failure> {
-    let effects = core.take_effects().into_iter();
-    effects
-        .filter_map(|effect| if let Effect::LogFailure(failure) = effect { Some(*failure) } else { None })
-        .collect()
+    core.take_effects();
+    core.take_failures()
 }
 
 /// A leader that has written down that a task has failed, and that the next one finds.
 fn failed() -> (Core, Vec<Change>) {
     let mut core = leader(&[]);
     let task = Submission { id: FAILED, spec: TaskSpec::new("noop", vec![]) };
-    core.submit(NOW, vec![(task, None)], &mut 1_000_000);
-    core.db.change(FAILED, |task| task.finish(TaskState::Dead, 7));
-    let changes = core.db.take_changes();
+    core.engine.submit(NOW, vec![(task, None)], &mut 1_000_000);
+    core.engine.internals().db.change(FAILED, |task| task.finish(TaskState::Dead, 7));
+    let changes = core.engine.internals().db.take_changes();
     assert_eq!(told(&mut core), [], "what becomes of its hook is not known yet");
     (core, changes)
 }
@@ -69,7 +67,7 @@ fn a_hook_is_one_task_wherever_its_leader_dies() {
     let (mut first, mut log) = failed();
     // The first one dies at once, or when of its next changes a beginning is written.
     first.run_hooks(NOW, &mut 1_000_000);
-    let next = first.db.take_changes();
+    let next = first.take_changes();
     assert_eq!(next.len(), 2, "the hook, and that it is not due any more");
     for survive in 0..=2 {
         log.extend(next[..survive].iter().cloned());
@@ -77,7 +75,7 @@ fn a_hook_is_one_task_wherever_its_leader_dies() {
         core.run_hooks(NOW, &mut 1_000_000);
         let told = told(&mut core);
         assert_eq!(told.len(), usize::from(survive < 2), "{told:?}");
-        let tasks: Vec<_> = core.db.iter().map(|task| task.id()).collect();
+        let tasks: Vec<_> = core.db().iter().map(|task| task.id()).collect();
         assert_eq!(tasks.len(), 2, "{survive} changes survive: {tasks:?}");
         assert!(told.iter().all(|failure| matches!(failure.hook, Some(Ok(hook)) if tasks.contains(&hook))));
         log.truncate(log.len() - survive);
@@ -91,7 +89,7 @@ fn a_full_log_is_not_filled_with_hooks() {
     let told = told(&mut core);
     let hook = told.first().and_then(|failure| failure.hook.clone());
     assert!(matches!(&hook, Some(Err(why)) if why.contains("budget is exhausted")), "{told:?}");
-    assert_eq!(core.db.iter().count(), 1);
+    assert_eq!(core.db().iter().count(), 1);
     assert!(!core.has_pending_hooks(), "and nobody waits for room");
 }
 
@@ -99,9 +97,9 @@ fn a_full_log_is_not_filled_with_hooks() {
 fn a_leader_of_an_earlier_release_would_drop_what_a_task_says_of_its_hook() {
     let core = leader(&[]);
     let mut spec = TaskSpec::new("noop", vec![]);
-    assert_eq!(core.check_hook(&spec), Ok(()));
+    assert_eq!(core.engine.check_hook(&spec), Ok(()));
     spec.rules = Some(Box::new(Rules { on_failure: Some("page".to_owned()), ..Rules::default() }));
-    let error = core.check_hook(&spec).expect_err("the cluster is at level 1").message;
+    let error = core.engine.check_hook(&spec).expect_err("the cluster is at level 1").message;
     assert!(error.contains("--on-failure") && error.contains("taskd cluster finish-upgrade"), "{error}");
 }
 
@@ -109,11 +107,11 @@ fn a_leader_of_an_earlier_release_would_drop_what_a_task_says_of_its_hook() {
 fn a_runner_of_an_earlier_release_would_refuse_a_command_with_limits() {
     let core = leader(&[]);
     let mut spec = TaskSpec::new("exec", br#"{"argv": ["id"]}"#.to_vec());
-    assert_eq!(core.check_abilities(&spec), Ok(()));
+    assert_eq!(core.engine.check_capabilities(&spec), Ok(()));
     spec.payload = br#"{"argv": ["id"], "task_limits": {"processes": 9}}"#.to_vec();
-    let error = core.check_abilities(&spec).expect_err("the cluster is at level 1").message;
+    let error = core.engine.check_capabilities(&spec).expect_err("the cluster is at level 1").message;
     assert!(error.contains("--task-memory-max") && error.contains("taskd cluster finish-upgrade"), "{error}");
     spec.payload = br#"{"argv": ["id"], "secrets": {"P": "vault-db"}}"#.to_vec();
-    let error = core.check_abilities(&spec).expect_err("the cluster is at level 1").message;
+    let error = core.engine.check_capabilities(&spec).expect_err("the cluster is at level 1").message;
     assert!(error.starts_with("secrets (--secret), "), "{error}");
 }

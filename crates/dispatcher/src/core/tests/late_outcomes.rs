@@ -1,10 +1,10 @@
 //! The recorded end of an attempt whose outcome arrives late.
 
+use attempts::attempt_id;
 use proto::TaskId;
 use proto::task::TaskSpec;
 
 use super::cluster::{Cluster, capacity};
-use crate::attempt::attempt_id;
 
 #[test]
 fn a_late_outcome_keeps_the_duration_of_the_attempt_and_the_finish_time_of_the_task() {
@@ -25,7 +25,7 @@ fn a_late_outcome_keeps_the_duration_of_the_attempt_and_the_finish_time_of_the_t
         cluster.ms = 56_000;
         let id = TaskId::from_u128(1 << 64);
         cluster.end_at(attempt_id(id, 1), started_ms, ended_ms);
-        let task = cluster.core.db.get(id).expect("retained");
+        let task = cluster.core.db().get(id).expect("retained");
         let times = (task.attempts[0].ended_ms, task.finished_ms);
         assert_eq!(times, (Some(expected), Some(56_000)), "{started_ms:?} to {ended_ms}");
     }

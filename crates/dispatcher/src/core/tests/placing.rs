@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use placement::Runner;
 use proptest::prelude::*;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::placing::Placing;
@@ -11,12 +12,11 @@ use proto::runner::Capacity;
 use proto::schedule::Overlap;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
+use task_engine::Now;
 use task_store::Task;
 
 use super::cluster::{Cluster, capacity};
 use crate::core::Core;
-use crate::effect::Now;
-use crate::fleet::Runner;
 use crate::tests::sized;
 
 type Places = BTreeMap<TaskId, NodeId>;
@@ -24,19 +24,24 @@ type Places = BTreeMap<TaskId, NodeId>;
 /// What the next pass has to assign.
 fn expected(core: &Core) -> Places {
     let mut given = Places::new();
-    if core.db.settings().paused().is_some() {
+    if core.db().settings().paused().is_some() {
         return given;
     }
     let waits = |task: &&Task| {
-        matches!(task.state, TaskState::Queued | TaskState::Retrying)
-            && core.waiting.delayed_until(task.id()).is_none()
-            && !core.is_released_by_old_result(task)
+        matches!(task.state(), TaskState::Queued | TaskState::Retrying)
+            && core.engine.waiting().delayed_until(task.id()).is_none()
+            && !core.engine.is_released_by_old_result(task)
     };
-    let mut waiting: Vec<&Task> = core.db.iter().filter(waits).collect();
-    waiting.sort_by_key(|task| core.place(task));
-    let mut running: Vec<(&Task, &NodeId)> =
-        core.attempts.iter().filter_map(|(id, open)| Some((core.db.get(id.task)?, &open.node))).collect();
-    let mut room: BTreeMap<&NodeId, u32> = core.fleet.iter().map(|(node, it)| (node, it.room())).collect();
+    let mut waiting: Vec<&Task> = core.db().iter().filter(waits).collect();
+    waiting.sort_by_key(|task| core.engine.place(task));
+    let mut running: Vec<(&Task, &NodeId)> = core
+        .engine
+        .attempts()
+        .iter()
+        .filter_map(|(id, open)| Some((core.db().get(id.task)?, &open.node)))
+        .collect();
+    let mut room: BTreeMap<&NodeId, u32> =
+        core.engine.fleet().iter().map(|(node, it)| (node, it.room())).collect();
     let mut reserved = BTreeSet::new();
     let mut nowhere: Vec<&TaskSpec> = Vec::new();
     for task in waiting {
@@ -46,10 +51,10 @@ fn expected(core: &Core) -> Places {
         };
         let holds =
             |key: &str| count(&|other, _| other.spec.rules().limits.iter().any(|limit| limit.key == key));
-        let quota = core.db.settings().quota(&spec.kind).unwrap_or_default();
+        let quota = core.db().settings().quota(&spec.kind).unwrap_or_default();
         let of_kind = count(&|other, _| other.spec.kind == spec.kind);
         let overlaps = spec.origin.as_deref().is_some_and(|origin| {
-            let schedule = core.db.schedule(&origin.schedule);
+            let schedule = core.db().schedule(&origin.schedule);
             let forced = origin.triggered && task.attempt_count == 0 && !task.was_retried();
             schedule.is_some_and(|it| it.spec.overlap == Overlap::Forbid)
                 && !forced
@@ -64,10 +69,10 @@ fn expected(core: &Core) -> Places {
         {
             continue;
         }
-        let suiting = core
-            .fleet
-            .iter()
-            .filter(|(node, runner)| room[node] > 0 && !reserved.contains(*node) && could_run(runner, spec));
+        let suiting =
+            core.engine.fleet().iter().filter(|(node, runner)| {
+                room[node] > 0 && !reserved.contains(*node) && could_run(runner, spec)
+            });
         let suiting: Vec<(&NodeId, &Runner)> = suiting.collect();
         let fitting = suiting.iter().filter(|(node, _)| {
             let there = count(&|other, on| other.spec.kind == spec.kind && on == *node);
@@ -113,14 +118,15 @@ fn asks_the_same(one: &TaskSpec, other: &TaskSpec) -> bool {
 
 /// Dispatches, and assigns what the model says and nothing else.
 pub(super) fn dispatch(core: &mut Core, now: Now) -> usize {
-    core.catch_up(now);
+    core.schedules.fire_timers(now);
+    core.engine.catch_up(now);
     let expected = expected(core);
-    let before: BTreeSet<AttemptId> = core.attempts.iter().map(|(id, _)| id).collect();
-    assert!(!core.assign_waiting(now), "the pass comes to its end");
-    let new = core.attempts.iter().filter(|(id, _)| !before.contains(id));
+    let before: BTreeSet<AttemptId> = core.engine.attempts().iter().map(|(id, _)| id).collect();
+    assert!(!core.engine.assign_waiting(now), "the pass comes to its end");
+    let new = core.engine.attempts().iter().filter(|(id, _)| !before.contains(id));
     let assigned: Places = new.map(|(id, open)| (id.task, open.node.clone())).collect();
     assert_eq!(assigned, expected);
-    core.queue.check();
+    core.engine.queue().check();
     assigned.len()
 }
 
@@ -204,19 +210,20 @@ impl RandomCluster {
         let now = cluster.now();
         let open = cluster
             .core
-            .attempts
+            .engine
+            .attempts()
             .iter()
             .map(|(id, _)| id)
-            .nth(usize::from(b) % cluster.core.attempts.len().max(1));
+            .nth(usize::from(b) % cluster.core.engine.attempts().len().max(1));
         match op % 24 {
-            0..8 if cluster.core.queue.len() < WAITING_MAX => {
+            0..8 if cluster.core.engine.queue().len() < WAITING_MAX => {
                 for n in 1..=a % 4 + 1 {
                     cluster.submit(Self::any_task(a.wrapping_mul(n), b));
                 }
             }
             0..14 => open.into_iter().for_each(|attempt| cluster.end(attempt)),
             14 => {
-                let all: Vec<_> = cluster.core.attempts.iter().map(|(id, _)| id).collect();
+                let all: Vec<_> = cluster.core.engine.attempts().iter().map(|(id, _)| id).collect();
                 all.into_iter().skip(usize::from(a % 4)).for_each(|attempt| cluster.end(attempt));
             }
             15 => cluster.beat(index),
@@ -230,7 +237,7 @@ impl RandomCluster {
             }
             17 => {
                 let (node, until) = (cluster.nodes[index].id.clone(), now.at + Duration::from_millis(100));
-                cluster.core.fleet.hold(&node, until, now.at);
+                cluster.core.engine.internals().fleet.hold(&node, until, now.at);
             }
             18 => {
                 let offer = &mut cluster.nodes[index].capacity;
@@ -248,18 +255,20 @@ impl RandomCluster {
             19 | 20 => self.operate(index, b),
             21 => {
                 let id = u128::from(b) % u128::from(cluster.submitted.max(1)) + 1;
-                let _ = cluster.core.cancel(now, &TaskId::from_u128(id << 64).to_string());
+                let _ = cluster.core.engine.cancel(now, &TaskId::from_u128(id << 64).to_string());
             }
             22 => {
                 cluster.nodes[index].member = !b.is_multiple_of(4);
                 cluster.members();
             }
             // It comes back to its old place.
-            _ => open.into_iter().for_each(|it| cluster.core.never_started(now, it, "no slot was free")),
+            _ => {
+                open.into_iter().for_each(|it| cluster.core.engine.never_started(now, it, "no slot was free"))
+            }
         }
         let now = self.cluster.now();
         self.assigned += dispatch(&mut self.cluster.core, now);
-        self.gathered += usize::from(self.cluster.core.fleet.is_gathering());
+        self.gathered += usize::from(self.cluster.core.engine.fleet().is_gathering());
     }
 }
 
@@ -290,7 +299,7 @@ fn the_compared_cluster_is_busy() {
         cluster.step((bits as u8, (bits >> 8) as u8, (bits >> 16) as u8));
     }
     let RandomCluster { cluster, assigned, gathered } = &cluster;
-    let (submitted, waiting) = (cluster.submitted, cluster.core.queue.len());
+    let (submitted, waiting) = (cluster.submitted, cluster.core.engine.queue().len());
     assert!(
         submitted as usize > steps / 6 && *assigned > steps / 6 && *gathered > steps / 30,
         "{submitted} {assigned} {gathered}"

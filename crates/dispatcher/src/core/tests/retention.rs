@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::Fence;
 use clock::Instant;
 use coord::log::Changed;
 use lifecycle::Progress;
@@ -11,16 +12,14 @@ use proptest::prelude::*;
 use proto::api::{Submission, Submitted};
 use proto::level::Levels;
 use proto::status::LogStatus;
-use proto::task::TaskState::{Blocked, Cancelled, Failed, Queued, Succeeded};
-use proto::task::{Condition, Dependency, TaskSpec, TaskState};
+use proto::task::TaskState::{self, Blocked, Cancelled, Failed, Queued, Succeeded};
+use proto::task::{Condition, Dependency, TaskSpec};
 use proto::{Epoch, TaskId};
 use rand::SeedableRng;
+use task_engine::{Now, Unmet};
 use task_store::{Database, Retention, WAITER, hook_key, hook_task, inspect};
 
 use crate::core::Core;
-use crate::core::requeue::Unmet;
-use crate::effect::Now;
-use crate::fence::Fence;
 use crate::storage::Live;
 use crate::tests::sized;
 
@@ -45,7 +44,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(level: u32, retention: Retention) -> Self {
-        let mut settings = super::bounds::settings();
+        let mut settings = task_engine::testing::settings();
         settings.retention = retention;
         settings.levels = tokio::sync::watch::channel(Arc::new(Levels { cluster: level, members: vec![] })).1;
         let now = Now { at: Instant::default(), wall_ms: 1_800_000_000_000 };
@@ -64,13 +63,13 @@ impl Cluster {
         self.write();
         let replay = || Database::replay(self.log.values().cloned()).expect("readable");
         let standby = std::mem::replace(&mut self.standby, replay());
-        let mut settings = self.core.settings.clone();
+        let mut settings = self.core.engine.settings().clone();
         settings.token.epoch = Epoch(settings.token.epoch.0 + 1);
         self.core = Self::lead(settings, if warm { standby } else { replay() }, self.now);
     }
 
     fn write(&mut self) {
-        for change in self.core.db.take_changes() {
+        for change in self.core.engine.internals().db.take_changes() {
             let (key, revision) = (change.key, change.revision);
             assert!(self.log.get(&key).is_none_or(|known| known.revision < revision), "{change:?}");
             let state = change.body.clone().map(|body| (revision, body));
@@ -94,17 +93,17 @@ impl Cluster {
         let bytes = self.live_bytes();
         let log =
             LogStatus { bytes, live_bytes: bytes, budget_bytes, segments: 1, limit: None, key_bytes: None };
-        self.core.measure(log, 0);
+        self.core.engine.measure(log, 0);
     }
 
     /// Lets time pass, and does the work that is due.
     fn pass(&mut self, span: Duration) {
-        self.core.deliver_completions(self.now);
+        self.core.engine.deliver_completions(self.now);
         self.core.take_effects();
         self.core.run_hooks(self.now, &mut { u64::MAX });
         self.write();
         self.now.wall_ms += span.as_millis() as u64;
-        self.core.db.set_wall(self.now.wall_ms);
+        self.core.engine.internals().db.set_wall(self.now.wall_ms);
         self.core.tick(self.now);
         self.write();
     }
@@ -118,7 +117,10 @@ impl Cluster {
                 .after
                 .push(Dependency { task: id(*task), on: Condition::Success });
         }
-        self.core.submit(self.now, vec![(Submission { id: id(n), spec }, None)], &mut { u64::MAX }).remove(0)
+        self.core
+            .engine
+            .submit(self.now, vec![(Submission { id: id(n), spec }, None)], &mut { u64::MAX })
+            .remove(0)
     }
 
     fn add(&mut self, n: u64, after: &[u64]) {
@@ -126,10 +128,10 @@ impl Cluster {
     }
 
     fn finish(&mut self, task: TaskId, state: TaskState) {
-        self.core.stop_waiting(task);
+        self.core.engine.stop_waiting(task);
         let wall_ms = self.now.wall_ms;
-        self.core.db.change(task, |task| task.finish(state, wall_ms));
-        self.core.deliver_completions(self.now);
+        self.core.engine.internals().db.change(task, |task| task.finish(state, wall_ms));
+        self.core.engine.deliver_completions(self.now);
     }
 
     fn run(&mut self, n: u64, state: TaskState) {
@@ -148,7 +150,7 @@ impl Cluster {
     }
 
     fn shown(&self, n: u64) -> Option<TaskState> {
-        self.core.db.get(id(n)).map(|task| task.state)
+        self.core.db().get(id(n)).map(|task| task.state())
     }
 }
 
@@ -175,9 +177,9 @@ fn final_states_are_bounded_in_count_bytes_and_age() {
     cluster.run(1, Cancelled);
     cluster.flood(300);
     cluster.fail_over(false);
-    assert_eq!(cluster.core.db.state_of(id(1)), Some(Cancelled));
+    assert_eq!(cluster.core.db().state_of(id(1)), Some(Cancelled));
     cluster.flood(1_000);
-    assert_eq!(cluster.core.db.state_of(id(1)), None);
+    assert_eq!(cluster.core.db().state_of(id(1)), None);
     assert!((320 * 18..352 * 22 + empty).contains(&cluster.live_bytes()), "{}", cluster.live_bytes());
     cluster.measure(16 * 22 * 64);
     cluster.pass(Duration::ZERO);
@@ -198,10 +200,14 @@ fn a_task_can_follow_a_purged_one_that_only_its_key_remembers() {
     cluster.add(2, &[1]);
     assert_eq!(cluster.shown(2), Some(Queued));
     cluster.pass(2 * DAY);
-    assert_eq!(cluster.core.db.state_of(id(1)), Some(Succeeded), "the key has expired, and 2 may be retried");
+    assert_eq!(
+        cluster.core.db().state_of(id(1)),
+        Some(Succeeded),
+        "the key has expired, and 2 may be retried"
+    );
     cluster.finish(id(2), Succeeded);
     cluster.pass(Duration::ZERO);
-    assert_eq!(cluster.core.db.state_of(id(1)), None);
+    assert_eq!(cluster.core.db().state_of(id(1)), None);
 }
 
 #[test]
@@ -241,7 +247,7 @@ fn a_failure_keeps_its_dependents_and_the_states_of_their_prerequisites() {
     cluster.finish(id(99), Failed);
     cluster.pass(31 * DAY);
     cluster.pass(Duration::ZERO);
-    assert_eq!((cluster.core.db.iter().count(), cluster.log.len()), (0, 1), "all expire with the failure");
+    assert_eq!((cluster.core.db().iter().count(), cluster.log.len()), (0, 1), "all expire with the failure");
 }
 
 #[test]
@@ -249,7 +255,7 @@ fn a_retry_is_rejected_after_its_unmet_dependency_was_purged() {
     let mut cluster = Cluster::new(3, Retention { state_count: 0, ..ten() });
     cluster.run(1, Cancelled);
     cluster.add(2, &[1]);
-    cluster.core.retry_task(cluster.now, id(2), Unmet::Ignore).expect("the dependency is ignored");
+    cluster.core.engine.retry_task(cluster.now, id(2), Unmet::Ignore).expect("the dependency is ignored");
     cluster.finish(id(2), Failed);
     cluster.flood(100);
     cluster.pass(2 * DAY);
@@ -266,7 +272,7 @@ fn a_failure_with_too_many_dependents_is_purged_before_them() {
     (2..200).for_each(|n| cluster.add(n, &[1]));
     cluster.finish(id(1), Failed);
     cluster.flood(5);
-    assert!(cluster.core.db.finished_bytes() <= 20_000);
+    assert!(cluster.core.db().finished_bytes() <= 20_000);
     assert_eq!(cluster.shown(1), None, "a retry would restore only some of them");
     assert_eq!(cluster.shown(cluster.flooded), Some(Succeeded));
 }
@@ -275,14 +281,14 @@ fn a_failure_with_too_many_dependents_is_purged_before_them() {
 fn a_failure_and_its_hook_are_retained_for_each_other() {
     for failed_count in [0, 10] {
         let mut cluster = Cluster::new(3, Retention { failed_count, count: 0, ..ten() });
-        cluster.core.settings.on_failure.command = Some("true".to_owned());
-        cluster.core.db.set_hook_for_all(true);
+        cluster.core.engine.internals().settings.on_failure.command = Some("true".to_owned());
+        cluster.core.engine.internals().db.set_hook_for_all(true);
         cluster.run(1, Failed);
         cluster.flood(100);
-        let hook = hook_task(&hook_key(cluster.core.db.get(id(1)).expect("its hook has yet to run")));
+        let hook = hook_task(&hook_key(cluster.core.db().get(id(1)).expect("its hook has yet to run")));
         cluster.finish(hook, Succeeded);
         cluster.flood(100);
-        let retained = [id(1), hook].map(|id| cluster.core.db.get(id).is_some());
+        let retained = [id(1), hook].map(|id| cluster.core.db().get(id).is_some());
         assert_eq!(retained, [failed_count > 0; 2]);
     }
 }
@@ -292,7 +298,7 @@ fn a_client_holds_its_task_also_over_a_leader_change_and_then_gets_the_final_sta
     let mut cluster = Cluster::new(3, ten());
     cluster.run(1, Succeeded);
     cluster.run(2, Succeeded);
-    cluster.core.db.hold(id(1), WAITER);
+    cluster.core.engine.internals().db.hold(id(1), WAITER);
     cluster.flood(100);
     assert_eq!((cluster.shown(1), cluster.shown(2)), (Some(Succeeded), None));
     cluster.fail_over(true);
@@ -301,7 +307,7 @@ fn a_client_holds_its_task_also_over_a_leader_change_and_then_gets_the_final_sta
     cluster.pass(2 * WAITER);
     assert_eq!(cluster.shown(1), Some(Succeeded));
     cluster.pass(Duration::from_secs(300));
-    let views = cluster.core.db.views(&[(id(1), 0), (id(3), 0)]);
+    let views = cluster.core.db().views(&[(id(1), 0), (id(3), 0)]);
     let views: Vec<_> = views.iter().map(|view| (view.id, view.state, view.is_purged())).collect();
     assert_eq!(views, [(id(1), Succeeded, true)]);
 }
@@ -311,10 +317,10 @@ fn holds_of_clients_yield_to_the_limit_of_bytes() {
     let mut cluster = Cluster::new(3, Retention { bytes: 5_000, ..ten() });
     for n in 1..=200 {
         cluster.run(n, Succeeded);
-        cluster.core.db.hold(id(n), WAITER);
+        cluster.core.engine.internals().db.hold(id(n), WAITER);
     }
     cluster.pass(Duration::ZERO);
-    assert!((4_000..=5_000).contains(&cluster.core.db.finished_bytes()));
+    assert!((4_000..=5_000).contains(&cluster.core.db().finished_bytes()));
 }
 
 #[test]
@@ -328,7 +334,7 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
     cluster.measure(BUDGET);
     cluster.pass(Duration::ZERO);
     assert!((BUDGET / 2..=BUDGET / 4 * 3).contains(&cluster.live_bytes()), "{}", cluster.live_bytes());
-    assert!(!cluster.core.log_is_full().message.contains("idempotency"));
+    assert!(!cluster.core.engine.log_is_full().message.contains("idempotency"));
 
     let mut cluster = Cluster::new(3, Retention::default());
     let key = |n: u64| Some(format!("{n:0100}"));
@@ -340,16 +346,16 @@ fn finished_tasks_yield_to_the_budget_and_keys_do_not() {
         cluster.pass(Duration::ZERO);
         cluster.measure(BUDGET);
     }
-    assert!(cluster.core.db.finished_bytes() <= BUDGET / 32);
+    assert!(cluster.core.db().finished_bytes() <= BUDGET / 32);
     assert_eq!(cluster.submit(5_000, &[], key(1)), Submitted::Existing { id: id(1), state: Succeeded });
-    let message = cluster.core.log_is_full().message;
+    let message = cluster.core.engine.log_is_full().message;
     assert!(
         message.contains("by idempotency keys") && message.contains("tasks.idempotency_count"),
         "{message}"
     );
     let keys = cluster.records("key");
     let stored: u64 = keys.map(|live| live.body.len() as u64 + 48).sum();
-    let reported = cluster.core.measured.and_then(|(log, _)| log.key_bytes).expect("measured");
+    let reported = cluster.core.engine.measured().and_then(|(log, _)| log.key_bytes).expect("measured");
     assert!(reported.abs_diff(stored) < stored / 50, "{reported} and {stored}");
 }
 
@@ -359,18 +365,19 @@ fn a_retry_is_rejected_if_a_required_failure_is_no_longer_known() {
     cluster.run(1, Failed);
     let mut spec = TaskSpec::new("noop", vec![]);
     spec.rules.get_or_insert_default().after.push(Dependency { task: id(1), on: Condition::Failure });
-    cluster.core.submit(cluster.now, vec![(Submission { id: id(2), spec }, None)], &mut { u64::MAX });
+    cluster.core.engine.submit(cluster.now, vec![(Submission { id: id(2), spec }, None)], &mut { u64::MAX });
     cluster.finish(id(2), Failed);
-    cluster.core.retry_task(cluster.now, id(1), Unmet::Reject).expect("retried");
+    cluster.core.engine.retry_task(cluster.now, id(1), Unmet::Reject).expect("retried");
     cluster.finish(id(1), Succeeded);
     cluster.add(4, &[1]);
     cluster.finish(id(4), Failed);
     cluster.flood(100);
     cluster.fail_over(false);
-    assert_eq!(cluster.core.db.state_of(id(1)), None);
-    let error = cluster.core.retry_task(cluster.now, id(2), Unmet::Reject).expect_err("1 has succeeded");
+    assert_eq!(cluster.core.db().state_of(id(1)), None);
+    let error =
+        cluster.core.engine.retry_task(cluster.now, id(2), Unmet::Reject).expect_err("1 has succeeded");
     assert!(error.message.contains("no longer retained"), "{error}");
-    cluster.core.retry_task(cluster.now, id(4), Unmet::Reject).expect("a success never changes");
+    cluster.core.engine.retry_task(cluster.now, id(4), Unmet::Reject).expect("a success never changes");
 }
 
 impl Cluster {
@@ -381,8 +388,8 @@ impl Cluster {
         self.add(first, &[]);
         (1..first).rev().for_each(|n| self.add(n, &[n + 1]));
         self.finish(id(first), Failed);
-        while self.core.has_pending_completions() {
-            self.core.deliver_completions(self.now);
+        while self.core.engine.has_pending_completions() {
+            self.core.engine.deliver_completions(self.now);
         }
         self.write();
         first
@@ -390,7 +397,8 @@ impl Cluster {
 
     /// Applies the retention limits for at most `limit` steps.
     fn expire(&mut self, limit: usize) {
-        self.core.db.expire(&self.core.settings.retention, self.now.wall_ms, limit);
+        let retention = self.core.engine.settings().retention;
+        self.core.engine.internals().db.expire(&retention, self.now.wall_ms, limit);
     }
 }
 
@@ -400,7 +408,7 @@ fn a_failure_is_purged_before_any_step_of_its_chain() {
     let first = cluster.fail_chain(200);
     for _ in 0..1_000 {
         cluster.expire(1);
-        assert!(cluster.shown(first).is_none() || cluster.core.db.iter().count() == 201);
+        assert!(cluster.shown(first).is_none() || cluster.core.db().iter().count() == 201);
     }
     assert_eq!(cluster.shown(first), None);
 }
@@ -409,7 +417,7 @@ fn a_failure_is_purged_before_any_step_of_its_chain() {
 fn dependents_of_a_retried_failure_count_towards_the_limit_only_once_it_has_finished() {
     let mut cluster = Cluster::new(3, Retention { bytes: 20_000, ..ten() });
     let first = cluster.fail_chain(200);
-    cluster.core.retry_task(cluster.now, id(first), Unmet::Reject).expect("retried");
+    cluster.core.engine.retry_task(cluster.now, id(first), Unmet::Reject).expect("retried");
     cluster.flood(5);
     cluster.flood(5);
     assert!((1..first).all(|n| cluster.shown(n) == Some(Cancelled)));
@@ -450,11 +458,11 @@ proptest! {
         let (mut tasks, mut cancelled) = (Vec::<u64>::new(), CancelledDependents::new());
         for (action, a, b) in actions {
             let recent = |choice: u8| tasks.iter().rev().nth(usize::from(choice)).copied();
-            let open = cluster.core.db.queued().map(|task| task.id()).nth(usize::from(a % 2));
+            let open = cluster.core.db().queued().map(|task| task.id()).nth(usize::from(a % 2));
             match action {
                 0..=8 => {
                     let mut after: Vec<u64> = [a % 4, b % 24].into_iter().filter_map(recent).collect();
-                    after.retain(|n| a < 220 && cluster.core.db.state_of(id(*n)).is_some());
+                    after.retain(|n| a < 220 && cluster.core.db().state_of(id(*n)).is_some());
                     after.dedup();
                     // The order of ids is unrelated to the order of submission.
                     let n = (u64::from(b) + 1) * 1_000 + tasks.len() as u64;
@@ -469,32 +477,32 @@ proptest! {
                 }),
                 13 => cluster.fail_over(a % 2 == 0),
                 14 => cluster.measure(u64::from(a) * 200),
-                15 => recent(a % 32).into_iter().for_each(|n| cluster.core.db.hold(id(n), WAITER)),
+                15 => recent(a % 32).into_iter().for_each(|n| cluster.core.engine.internals().db.hold(id(n), WAITER)),
                 _ => {}
             }
-            cluster.core.deliver_completions(cluster.now);
+            cluster.core.engine.deliver_completions(cluster.now);
             cluster.write();
-            check_dependents(&cluster.core.db, &mut cancelled);
+            check_dependents(cluster.core.db(), &mut cancelled);
             match action {
                 16 | 17 => cluster.expire(usize::from(a % 16)),
                 18 => cluster.pass(Duration::from_secs(u64::from(a / 4))),
                 19 => cluster.flood(u64::from(a % 8)),
                 _ => continue,
             }
-            check_dependents(&cluster.core.db, &mut cancelled);
+            check_dependents(cluster.core.db(), &mut cancelled);
         }
         // Once everything has finished, no hold escapes the limit of bytes, and none outlasts the limits of age.
         loop {
-            let Some(task) = cluster.core.db.queued().next().map(|task| task.id()) else { break };
+            let Some(task) = cluster.core.db().queued().next().map(|task| task.id()) else { break };
             cluster.finish(task, Failed);
         }
         cluster.write();
-        check_dependents(&cluster.core.db, &mut cancelled);
+        check_dependents(cluster.core.db(), &mut cancelled);
         (0..3).for_each(|_| cluster.pass(Duration::ZERO));
-        check_dependents(&cluster.core.db, &mut cancelled);
-        let stored = cluster.core.db.iter().map(|task| cluster.log[&task.id().as_u128()].body.len() as u64);
+        check_dependents(cluster.core.db(), &mut cancelled);
+        let stored = cluster.core.db().iter().map(|task| cluster.log[&task.id().as_u128()].body.len() as u64);
         prop_assert!(stored.sum::<u64>() <= bytes);
         (0..2).for_each(|_| cluster.pass(31 * DAY));
-        prop_assert_eq!(cluster.core.db.iter().count(), 0);
+        prop_assert_eq!(cluster.core.db().iter().count(), 0);
     }
 }

@@ -21,9 +21,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::Fence;
 use clock::Instant;
 use failpoints::Failpoints;
 use lifecycle::Progress;
+use notices::Failure;
+use placement::{Batch, MemberInfo, Query, QueryResponse, StartResult};
 use proto::api::{Submission, Submitted};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
 use proto::level::Levels;
@@ -33,18 +36,14 @@ use proto::task::{AttemptEnd, Condition, Dependency, Limit, LostPolicy, Rules, T
 use proto::{AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_engine::{Effect, Now, Settings};
 use task_store::{Database, Task, hook_of};
 
 use self::fences::Setup;
 use self::machine::{Boot, Machine, under_shim};
 use self::one_way::Inbound;
-use crate::attempt::{Answer, Ask, Batch, StartResult};
+use crate::core::Core;
 use crate::core::bulk::Bulk;
-use crate::core::{Core, Settings};
-use crate::effect::{Effect, Now};
-use crate::failures::Failure;
-use crate::fence::Fence;
-use crate::members::MemberInfo;
 use crate::storage::{Change, Live};
 use crate::tests::sized;
 
@@ -61,6 +60,7 @@ const LEAVE_MS: u64 = 700;
 struct Group {
     changes: Vec<Change>,
     effects: Vec<Effect>,
+    failures: Vec<Failure>,
     submitted: Vec<TaskId>,
     scheduled: Vec<ScheduleName>,
     acks: Option<(usize, Vec<AttemptId>)>,
@@ -137,7 +137,6 @@ fn lead(log: &BTreeMap<u128, (u64, Option<bytes::Bytes>)>, epoch: u64, now: Now,
         on_failure: crate::OnFailure { command: None, retries: 0 },
         levels: tokio::sync::watch::channel(Arc::new(Levels { cluster: setup.level, members: Vec::new() })).1,
         absent: tokio::sync::watch::channel(Default::default()).1,
-        metrics: Default::default(),
         failpoints: Failpoints::none(),
     };
     Core::recover(
@@ -190,17 +189,26 @@ impl SimulatedCluster {
         self.publish_levels();
         let present = self.machines.iter().filter(|machine| machine.reachable());
         let members: Vec<_> = present.map(Machine::member).collect();
-        self.core.members(self.now(), &members);
+        self.core.engine.members(self.now(), &members);
     }
 
     /// Ends a turn of the leader: what was decided goes to the log, what follows from it waits for the commit.
     fn write(&mut self, submitted: Vec<TaskId>, acks: Option<(usize, Vec<AttemptId>)>) {
         self.read_feed();
-        let changes = self.core.db.take_changes();
-        let effects = self.core.take_effects();
-        if !changes.is_empty() || !effects.is_empty() || !submitted.is_empty() || acks.is_some() {
+        let changes = self.core.engine.internals().db.take_changes();
+        let (effects, failures) = (self.core.take_effects(), self.core.take_failures());
+        let has_effects = !effects.is_empty() || !failures.is_empty();
+        if !changes.is_empty() || has_effects || !submitted.is_empty() || acks.is_some() {
             let set = self.set_now();
-            self.pending.push_back(Group { changes, effects, submitted, scheduled: Vec::new(), acks, set });
+            self.pending.push_back(Group {
+                changes,
+                effects,
+                failures,
+                submitted,
+                scheduled: Vec::new(),
+                acks,
+                set,
+            });
         }
     }
 
@@ -234,13 +242,13 @@ impl SimulatedCluster {
             }
         }
         let now = self.now();
+        self.told.extend(group.failures);
         for effect in group.effects {
             match effect {
-                Effect::Start(attempt) => self.core.may_send(attempt),
-                Effect::Cancel(attempt) => self.core.ask_cancel(now, attempt),
-                Effect::Withdrawn(node) => self.core.withdrawal_committed(&node),
-                Effect::DeleteOutputs(outputs) => self.core.delete_outputs(outputs),
-                Effect::LogFailure(failure) => self.told.push(*failure),
+                Effect::Start(attempt) => self.core.engine.may_send(attempt),
+                Effect::Cancel(attempt) => self.core.engine.request_cancel(now, attempt),
+                Effect::Withdrawn(node) => self.core.engine.withdrawal_committed(&node),
+                Effect::DeleteOutputs(outputs) => self.core.engine.delete_outputs(outputs),
                 Effect::DeleteBody(_) => {}
             }
         }
@@ -259,7 +267,7 @@ impl SimulatedCluster {
         for (number, batch) in batches.into_iter().enumerate() {
             self.start(batch, fate.wrapping_add(number as u8));
         }
-        let asks = self.core.next_asks(now);
+        let asks = self.core.engine.next_queries(now);
         for ask in asks {
             self.ask(ask);
         }
@@ -302,10 +310,14 @@ impl SimulatedCluster {
                 },
             }
         };
-        assert_eq!(self.core.started(now, &node, attempts, result), Ok(()), "nobody has seen a newer leader");
+        assert_eq!(
+            self.core.engine.started(now, &node, attempts, result),
+            Ok(()),
+            "nobody has seen a newer leader"
+        );
     }
 
-    fn ask(&mut self, ask: Ask) {
+    fn ask(&mut self, ask: Query) {
         let (now, ms, epoch) = (self.now(), self.ms, self.epoch);
         let machine = self.machines.iter_mut().find(|machine| machine.node == ask.node).expect("known");
         let answer = if machine.reachable() && machine.inbound.passes(&ask) {
@@ -313,7 +325,7 @@ impl SimulatedCluster {
         } else {
             Err("unreachable".to_owned())
         };
-        self.core.asked(now, ask, answer);
+        self.core.engine.query_finished(now, ask, answer);
     }
 
     fn send_beat(&mut self, index: usize) {
@@ -332,10 +344,10 @@ impl SimulatedCluster {
         }
         let now = self.now();
         let (incarnation, parting) = (beat.incarnation, beat.farewell.is_some());
-        if let Some(reply) = self.core.heartbeat(now, beat) {
+        if let Some(reply) = self.core.engine.heartbeat(now, beat) {
             let node = self.machines[index].node.clone();
-            let extended = self.core.is_extended(reply.fence_after_ms);
-            if extended || parting || self.core.is_withdrawing(&node) {
+            let extended = self.core.engine.is_extended(reply.fence_after_ms);
+            if extended || parting || self.core.engine.is_withdrawing(&node) {
                 // Such an answer waits until the log holds the reason; a leader that dies before has given none.
                 self.write(Vec::new(), None);
                 if answer_lost {
@@ -346,11 +358,11 @@ impl SimulatedCluster {
                 }
                 self.extended += u64::from(extended);
             }
-            self.core.answered(now, &node, incarnation);
+            self.core.engine.acknowledged(now, &node, incarnation);
             let machine = &mut self.machines[index];
             if !answer_lost && machine.alive && machine.incarnation() == incarnation {
                 let held = machine.grant;
-                machine.answered(sent, &reply, self.ms);
+                machine.acknowledged(sent, &reply, self.ms);
                 machine.parted |= parting;
                 if machine.grant != held {
                     self.send_beat(index);
@@ -370,7 +382,7 @@ impl SimulatedCluster {
             incarnation: machine.incarnation(),
             outcomes: machine.spool.values().cloned().collect(),
         };
-        let acks = self.core.outcomes(self.now(), report);
+        let acks = self.core.engine.outcomes(self.now(), report);
         self.write(Vec::new(), Some((index, acks)));
     }
 
@@ -391,7 +403,8 @@ impl SimulatedCluster {
         }
         spec.owner = Some(feed::OWNER.into());
         let id = TaskId::from_u128(self.submitted << 64);
-        let submitted = self.core.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
+        let submitted =
+            self.core.engine.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
         assert_eq!(submitted, [Submitted::Accepted { id }]);
         self.write(vec![id], None);
     }
@@ -399,7 +412,7 @@ impl SimulatedCluster {
     /// Locks, limits, delays, and what came just before to wait for.
     fn rules(&self, choice: u8) -> Option<Box<Rules>> {
         let before = TaskId::from_u128((self.submitted - 1) << 64);
-        let known = self.core.db.get(before).is_some();
+        let known = self.core.db().get(before).is_some();
         let after = |on| if known { vec![Dependency { task: before, on }] } else { Vec::new() };
         let limits = |keys: &[(&str, u32)]| {
             keys.iter().map(|(key, max)| Limit { key: (*key).to_owned(), max: *max }).collect::<Vec<_>>()
@@ -496,7 +509,7 @@ impl SimulatedCluster {
         self.enforce();
         let now = self.now();
         self.core.tick(now);
-        self.core.maintain_fences(now);
+        self.core.engine.maintain_fences(now);
         self.write(Vec::new(), None);
     }
 
@@ -547,7 +560,7 @@ impl SimulatedCluster {
             }
             18 if self.submitted > 0 && b.is_multiple_of(3) => {
                 let id = TaskId::from_u128((u128::from(a) % self.submitted + 1) << 64);
-                let _ = self.core.cancel(self.now(), &id.to_string());
+                let _ = self.core.engine.cancel(self.now(), &id.to_string());
                 self.write(Vec::new(), None);
             }
             18 if b % 12 == 1 => self.order_bulk(a),

@@ -7,9 +7,10 @@ use proto::runner::{Capacity, NodeFault};
 use proto::schedule::{Overlap, ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::status::LogStatus;
 use proto::task::{Rules, TaskSpec};
+use schedules::StallCause;
 
 use super::cluster::{Cluster, capacity};
-use crate::core::{Gauges, StallCause};
+use crate::core::Gauges;
 
 const EVERY_SECOND: &str = "* * * * * *";
 
@@ -73,7 +74,7 @@ fn assert_stalled(cluster: &Cluster, cause: StallCause, text: &str) {
 }
 
 fn finish_all(cluster: &mut Cluster) {
-    let attempts: Vec<_> = cluster.core.attempts.iter().map(|(attempt, _)| attempt).collect();
+    let attempts: Vec<_> = cluster.core.engine.attempts().iter().map(|(attempt, _)| attempt).collect();
     attempts.into_iter().for_each(|attempt| cluster.end(attempt));
 }
 
@@ -153,9 +154,9 @@ fn an_unavailable_node_is_reported_unless_it_returns_soon() {
 fn an_announced_restart_is_not_reported_until_its_time_is_over() {
     let mut cluster = cluster();
     add(&mut cluster, EVERY_SECOND, Overlap::Forbid, requiring("backup"));
-    cluster.core.settings.fence_after = std::time::Duration::from_secs(10);
+    cluster.core.engine.internals().settings.fence_after = std::time::Duration::from_secs(10);
     let node = cluster.nodes[0].id.clone();
-    cluster.core.right(cluster.now(), &node, Some(30_000));
+    cluster.core.engine.granted_fence(cluster.now(), &node, Some(30_000));
     cluster.nodes[0].member = false;
     cluster.members();
     cluster.pass(40_000);
@@ -254,7 +255,7 @@ fn a_run_counts_as_hung_once_it_takes_much_longer_than_expected() {
 fn ticks_without_room_in_the_queue_are_reported() {
     let mut cluster = cluster();
     add(&mut cluster, EVERY_SECOND, Overlap::Allow, task(Rules::default()));
-    cluster.core.settings.queue_tasks_max = 0;
+    cluster.core.engine.internals().settings.queue_tasks_max = 0;
     cluster.pass(50_000);
     assert_eq!(stall(&cluster), None);
     cluster.pass(15_000);

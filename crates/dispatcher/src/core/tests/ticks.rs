@@ -6,10 +6,9 @@ use clock::Instant;
 use lifecycle::Progress;
 use proto::schedule::{Misfire, ScheduleSpec, Tick, TickEnd};
 use proto::task::TaskSpec;
-use proto::{ClusterId, Epoch, FencingToken};
+use task_engine::{Now, Settings};
 
-use crate::core::{Core, Settings};
-use crate::effect::Now;
+use crate::core::Core;
 use crate::tests::schedules::{add, name};
 
 const FENCE: Duration = Duration::from_secs(30);
@@ -21,26 +20,15 @@ fn now(second: u64) -> Now {
 /// A leader's core without any task.
 fn core() -> Core {
     let settings = Settings {
-        token: FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) },
-        fence_after: FENCE,
         retention: crate::Retention {
             count: 100_000,
             age: Duration::from_secs(1_000_000),
             ..crate::Retention::default()
         },
-        disconnect_tolerance_max: Duration::from_secs(3_600),
-        ledger: None,
-        archive_backlog_bytes: None,
-        queue_tasks_max: 100_000,
-        payload_inline_max: 64,
         priority_ageing: Duration::ZERO,
-        on_failure: Default::default(),
-        levels: tokio::sync::watch::channel(Default::default()).1,
-        absent: tokio::sync::watch::channel(Default::default()).1,
-        metrics: Default::default(),
-        failpoints: failpoints::Failpoints::none(),
+        ..task_engine::testing::settings()
     };
-    let fence = crate::fence::Fence::new(Instant::default(), FENCE, FENCE, Duration::from_secs(1));
+    let fence = attempts::Fence::new(Instant::default(), FENCE, FENCE, Duration::from_secs(1));
     let rng = rand::SeedableRng::seed_from_u64(1);
     Core::recover(settings, Default::default(), fence, FENCE, rng, now(0), &Progress::default())
 }
@@ -59,14 +47,14 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
     let key = task_store::schedule_key(&name());
     // The first release does not say which offset it had.
     for offset_s in [None, Some(3_600)] {
-        core.db.change_schedule(key, |schedule| {
+        core.engine.internals().db.change_schedule(key, |schedule| {
             let tick = Tick { at_ms: TWO_S * 1_000, end: TickEnd::Missed };
             schedule.progress.until_ms = tick.at_ms;
             schedule.progress.last = Some(tick);
             schedule.progress.offset_s = offset_s;
         });
         let later = now(TWO_S + 5 * 3_600);
-        core.load_schedule(later, key);
+        core.schedules.load_schedule(&mut core.engine.control(), later, key);
         let next_s = core.schedule_view(later, &name()).expect("there is one").next_ms[0] / 1_000;
         assert_eq!(next_s, TWO_S + DAY_S + 3_600, "{offset_s:?}");
     }
@@ -74,7 +62,7 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
     let tomorrow = now(TWO_S + DAY_S + 3_601);
     core.tick(tomorrow);
     core.run_schedules(tomorrow, &mut room);
-    let progress = core.db.schedule(&name()).expect("there is one").progress;
+    let progress = core.db().schedule(&name()).expect("there is one").progress;
     assert_eq!((progress.counts.tasks, progress.offset_s), (1, Some(0)));
 }
 
@@ -91,12 +79,12 @@ fn however_much_was_missed_turns_are_short() {
         let later = 30 * 24 * 3_600;
         let mut turns = 0;
         core.tick(now(later));
-        while core.schedules_are_due() {
+        while core.schedules.is_due() {
             core.run_schedules(now(later), &mut room);
             turns += 1;
             assert!(turns < 100, "it never catches up");
         }
-        assert_eq!(core.db.iter().count(), expected, "{misfire}");
+        assert_eq!(core.db().iter().count(), expected, "{misfire}");
         let view = core.schedule_view(now(later), &name()).expect("there is one");
         assert_eq!(view.next_ms[0], (later + 1) * 1_000);
     }

@@ -72,11 +72,11 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
     (0..SLOTS.into()).for_each(|n| cluster.submit(Waiters::FullNode.task(n + u64::MAX / 2)));
     (0..waiting).for_each(|n| cluster.submit(waiters.task(n)));
     while cluster.core.dispatch(cluster.now()) {}
-    let goes_on = cluster.core.attempts.len();
+    let goes_on = cluster.core.engine.attempts().len();
     assert!(goes_on < SLOTS as usize + nodes, "{waiters:?}: {goes_on} run");
     let counts = |cluster: &Cluster| {
-        let nodes = cluster.core.fleet.looked_at.load(std::sync::atomic::Ordering::Relaxed);
-        (cluster.core.queue.looked_at, nodes)
+        let nodes = cluster.core.engine.fleet().examined.load(std::sync::atomic::Ordering::Relaxed);
+        (cluster.core.engine.queue().examined, nodes)
     };
 
     let measured: u64 = sized(200, 2_000);
@@ -88,8 +88,8 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
             (0..nodes).for_each(|node| cluster.beat(node));
             cluster.core.tick(cluster.now());
             cluster.core.dispatch(cluster.now());
-            let others = cluster.core.attempts.iter().map(|(id, _)| id).filter(|attempt| {
-                cluster.core.db.get(attempt.task).is_some_and(|task| task.spec.rules().limits.is_empty())
+            let others = cluster.core.engine.attempts().iter().map(|(id, _)| id).filter(|attempt| {
+                cluster.core.db().get(attempt.task).is_some_and(|task| task.spec.rules().limits.is_empty())
             });
             for attempt in others.collect::<Vec<_>>() {
                 cluster.end(attempt);
@@ -98,10 +98,10 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
         }
     }
     let after = counts(&cluster);
-    let queued = cluster.core.db.counts().into_iter().find(|(state, _)| *state == TaskState::Queued);
+    let queued = cluster.core.db().counts().into_iter().find(|(state, _)| *state == TaskState::Queued);
     let left = queued.map_or(0, |(_, count)| count);
     assert!(
-        left + nodes as u64 >= waiting && cluster.core.attempts.len() == goes_on,
+        left + nodes as u64 >= waiting && cluster.core.engine.attempts().len() == goes_on,
         "{waiters:?}: {left} wait"
     );
     let each = |before: u64, after: u64| (after - before) as f64 / measured as f64;

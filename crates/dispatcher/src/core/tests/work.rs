@@ -24,7 +24,7 @@ impl Written {
     fn turn(&mut self, cluster: &mut Cluster) {
         while cluster.core.dispatch(cluster.now()) {}
         cluster.core.take_effects();
-        let changes = cluster.core.db.take_changes();
+        let changes = cluster.core.engine.internals().db.take_changes();
         self.commits += u64::from(!changes.is_empty());
         self.records += changes.len() as u64;
         self.bytes += changes.iter().filter_map(|change| change.body.as_ref()).map(Bytes::len).sum::<usize>();
@@ -40,14 +40,14 @@ fn written(tasks: u64) -> Written {
     (0..cluster.nodes.len()).for_each(|node| cluster.beat(node));
     Written::default().turn(&mut cluster);
     let mut written = Written::default();
-    while cluster.submitted < tasks || cluster.core.attempts.len() > 0 {
-        let running: Vec<_> = cluster.core.attempts.iter().map(|(attempt, _)| attempt).collect();
+    while cluster.submitted < tasks || cluster.core.engine.attempts().len() > 0 {
+        let running: Vec<_> = cluster.core.engine.attempts().iter().map(|(attempt, _)| attempt).collect();
         running.into_iter().for_each(|attempt| cluster.end(attempt));
         let more = BATCH.min(tasks - cluster.submitted);
         (0..more).for_each(|_| cluster.submit(TaskSpec::new("noop", vec![])));
         written.turn(&mut cluster);
     }
-    assert_eq!(cluster.core.db.open_len(), 0);
+    assert_eq!(cluster.core.db().open_len(), 0);
     written
 }
 

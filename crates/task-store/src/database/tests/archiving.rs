@@ -60,7 +60,12 @@ impl Cluster {
         if self.db.get(id).is_none() {
             self.db.insert(task(id.as_u128(), TaskState::Queued, None));
         }
-        self.db.change(id, |task| task.finish(state, now_ms));
+        self.db.change(id, |task| {
+            if task.state.is_final() {
+                task.transition(crate::Transition::Reopen);
+            }
+            task.finish(state, now_ms);
+        });
     }
 
     fn expire(&mut self) {

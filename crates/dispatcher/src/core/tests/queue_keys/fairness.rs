@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use attempts::WorkerId;
 use proptest::prelude::*;
 use proto::task::{Limit, Rate, TaskSpec, TaskState};
 use proto::worker::{Session, SyncRequest};
 use proto::{Incarnation, TaskId};
+use task_engine::{LogState, WorkerSync};
 
 use super::{Cluster, cluster, rules, task};
-use crate::core::{LogState, WorkerSync};
-use crate::sessions::WorkerId;
 
 const SLOTS: u32 = 4;
 
@@ -45,10 +45,10 @@ fn a_large_backlog_delays_another_tenant_by_one_round() {
     cluster.assert_why(small, "tasks ahead in the queue: 1 (0 with the same fairness key \"small\"");
     cluster.assert_why(big[14], "tasks ahead in the queue: 10 (10 with");
     assert_eq!(cluster.core.load(), (4, 9_997));
-    let looked_at = cluster.core.queue.looked_at;
+    let examined = cluster.core.engine.queue().examined;
     cluster.round(0);
     assert_in_next_round(&mut cluster, small);
-    assert!(cluster.core.queue.looked_at - looked_at < 10);
+    assert!(cluster.core.engine.queue().examined - examined < 10);
 
     let small = cluster.accept(of("small"));
     cluster.change_leader();
@@ -94,7 +94,7 @@ fn a_backlog_that_was_held_back_gets_no_extra_turns() {
             let small = cluster.accept(of("small"));
             let round = cluster.round(0);
             assert!(round.len() == SLOTS as usize && round.contains(&small), "{:?}", backlog(0));
-            cluster.core.queue.check();
+            cluster.core.engine.queue().check();
         }
     }
 }
@@ -125,7 +125,7 @@ fn worker_tasks_without_a_key_share_one() {
     let request = SyncRequest { seq: 1, kinds: vec!["noop".to_owned()], slots: 2, ..SyncRequest::default() };
     let sync =
         WorkerSync { id, principal: None, request, bodies: BTreeMap::new(), rejected: Default::default() };
-    cluster.core.begin_sync(cluster.now(), sync, LogState::Writable).expect("accepted");
+    cluster.core.engine.begin_sync(cluster.now(), sync, LogState::Writable).expect("accepted");
     assert_in_next_round(&mut cluster, small);
 }
 
@@ -139,11 +139,12 @@ fn tasks_behind_their_key_time_out_and_can_be_cancelled() {
     assert!(
         cluster
             .core
-            .queue
-            .only_lacks_a_slot(cluster.core.place(cluster.core.db.get(ids[4]).expect("queued")))
+            .engine
+            .queue()
+            .only_lacks_a_slot(cluster.core.engine.place(cluster.core.db().get(ids[4]).expect("queued")))
     );
     for id in [ids[1], ids[3]] {
-        cluster.core.cancel_task(cluster.now(), id).expect("waiting");
+        cluster.core.engine.cancel_task(cluster.now(), id).expect("waiting");
     }
     assert_eq!([(); 3].map(|()| cluster.round(0)), [vec![ids[0]], vec![ids[4]], vec![]]);
 }
@@ -167,17 +168,17 @@ proptest! {
                     ids.push(cluster.accept(spec));
                 }
                 5 => ids.push(cluster.accept(with_limit(TaskSpec::new("noop", Vec::new()), &key, 1))),
-                6 => drop(ids.iter().rev().nth(n).map(|id| cluster.core.cancel_task(cluster.now(), *id))),
+                6 => drop(ids.iter().rev().nth(n).map(|id| cluster.core.engine.cancel_task(cluster.now(), *id))),
                 7 => cluster.ms += 4_000,
                 _ => drop(cluster.running().get(n).map(|attempt| cluster.end(*attempt))),
             }
-            cluster.core.queue.check();
+            cluster.core.engine.queue().check();
         }
-        while cluster.core.db.open_len() > 0 {
+        while cluster.core.db().open_len() > 0 {
             cluster.ms += 10_000;
             cluster.beat(0);
             prop_assert!(!cluster.round(0).is_empty());
-            cluster.core.queue.check();
+            cluster.core.engine.queue().check();
         }
         prop_assert_eq!(cluster.core.load(), (0, 0));
     }

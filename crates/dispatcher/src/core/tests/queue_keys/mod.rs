@@ -6,6 +6,7 @@ mod unique;
 
 use std::sync::Arc;
 
+use attempts::Budget;
 use coord::log::BodyRef;
 use proto::api::{ApiErrorKind, Submission, Submitted};
 use proto::level::{self, Levels};
@@ -13,13 +14,12 @@ use proto::task::{AttemptEnd, QueueKeys, Rules, TaskSpec, TaskState};
 use proto::{AttemptId, TaskId};
 
 use super::cluster::{Cluster, capacity};
-use crate::attempt::Budget;
 
 /// Returns a cluster at the third level with one node that has `slots` slots.
 fn cluster(slots: u32) -> Cluster {
     let mut cluster = Cluster::new([capacity(slots, &["noop", "exec"], &[])]);
     let levels = Arc::new(Levels { cluster: level::THIRD, members: Vec::new() });
-    cluster.core.settings.levels = tokio::sync::watch::channel(levels).1;
+    cluster.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
     cluster
 }
 
@@ -38,7 +38,7 @@ impl Cluster {
         self.submitted += 1;
         // Descending, so that a new leader does not read the tasks in the order of submission.
         let id = TaskId::from_u128(u128::from(u64::MAX - self.submitted) << 64);
-        self.core.submit(self.now(), vec![(Submission { id, spec }, body)], &mut room).remove(0)
+        self.core.engine.submit(self.now(), vec![(Submission { id, spec }, body)], &mut room).remove(0)
     }
 
     fn accept(&mut self, spec: TaskSpec) -> TaskId {
@@ -51,25 +51,30 @@ impl Cluster {
     /// Dispatches, and returns the open attempts.
     fn running(&mut self) -> Vec<AttemptId> {
         while self.core.dispatch(self.now()) {}
-        self.core.attempts.by_incarnation().flat_map(|(_, _, attempts)| attempts.iter()).collect()
+        self.core.engine.attempts().by_incarnation().flat_map(|(_, _, attempts)| attempts.iter()).collect()
     }
 
     /// Dispatches, ends every open attempt with the exit code, and returns their tasks.
     fn round(&mut self, code: i32) -> Vec<TaskId> {
         let attempts = self.running();
         for attempt in &attempts {
-            self.core.settle(self.now(), *attempt, AttemptEnd::Exited { code }, Budget::Counts);
+            self.core.engine.finish_attempt(
+                self.now(),
+                *attempt,
+                AttemptEnd::Exited { code },
+                Budget::Counts,
+            );
         }
         attempts.iter().map(|attempt| attempt.task).collect()
     }
 
     fn state_of(&self, id: TaskId) -> TaskState {
-        self.core.db.state_of(id).expect("known")
+        self.core.db().state_of(id).expect("known")
     }
 
     #[track_caller]
     fn assert_why(&self, id: TaskId, expected: &str) {
-        let reason = self.core.why(self.now(), self.core.db.get(id).expect("retained"), false).reason;
+        let reason = self.core.why(self.now(), self.core.db().get(id).expect("retained"), false).reason;
         assert!(reason.contains(expected), "{reason}");
     }
 }

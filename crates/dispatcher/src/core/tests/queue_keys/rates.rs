@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use placement::KEYS_MAX;
 use proto::task::{Rate, TaskSpec, TaskState};
 use task_store::Account;
 
 use super::{cluster, task};
-use crate::rates::KEYS_MAX;
 
 fn limited(count: u32, seconds: u64) -> TaskSpec {
     task(|keys| keys.rate = Some(Rate::new(count, Duration::from_secs(seconds))))
@@ -27,7 +27,7 @@ fn starts_and_retries_share_a_sliding_window() {
     );
     let unlimited = cluster.accept(TaskSpec::new("noop", Vec::new()));
     assert_eq!(cluster.round(0), [unlimited]);
-    cluster.core.cancel_task(cluster.now(), ids[2]).expect("waiting");
+    cluster.core.engine.cancel_task(cluster.now(), ids[2]).expect("waiting");
 
     let mut seconds = Vec::new();
     for _ in 0..200 {
@@ -35,16 +35,16 @@ fn starts_and_retries_share_a_sliding_window() {
         seconds.extend(cluster.round(0).iter().map(|_| (cluster.ms - 1_000) as f64 / 1e3));
     }
     assert_eq!(seconds, [10.0, 14.0, 14.0]);
-    assert_eq!(cluster.core.next_rate_timer(), None);
+    assert_eq!(cluster.core.engine.next_rate_timer(), None);
 }
 
 #[test]
 fn a_new_leader_continues_the_window_although_retention_is_short() {
     let mut cluster = cluster(8);
-    cluster.core.settings.retention.count = 0;
+    cluster.core.engine.internals().settings.retention.count = 0;
     let [first, second] = [(); 2].map(|()| cluster.accept(limited(1, 100)));
     let attempt = cluster.running()[0];
-    cluster.core.never_started(cluster.now(), attempt, "the node refused it");
+    cluster.core.engine.never_started(cluster.now(), attempt, "the node refused it");
     assert_eq!(cluster.round(0), [first], "the start is not wasted");
     cluster.pass(60_000);
     cluster.change_leader();
@@ -53,17 +53,17 @@ fn a_new_leader_continues_the_window_although_retention_is_short() {
     cluster.pass(100);
     assert_eq!(cluster.round(0), [second]);
     cluster.pass(1_000);
-    assert!(cluster.core.db.get(first).is_none(), "retained only while it counts");
+    assert!(cluster.core.db().get(first).is_none(), "retained only while it counts");
 }
 
 #[test]
 fn a_kind_that_has_exhausted_its_rate_keys_does_not_delay_another() {
     let (mut cluster, spec) = (cluster(8), limited(3, 10));
     let waiting = cluster.accept(spec.clone());
-    let (account, now) = (Account::of(cluster.core.db.get(waiting).expect("queued")), cluster.now().at);
+    let (account, now) = (Account::of(cluster.core.db().get(waiting).expect("queued")), cluster.now().at);
     for user in 0..KEYS_MAX {
         let rate = Rate::new(3, Duration::from_secs(if user < 10 { 10 } else { 86_400 }));
-        cluster.core.rates.add(account, &user.to_string(), rate, 1, now, Duration::ZERO);
+        cluster.core.engine.internals().rates.add(account, &user.to_string(), rate, 1, now, Duration::ZERO);
     }
     assert_eq!(cluster.round(0), []);
     cluster.assert_why(waiting, "too many rate keys");

@@ -6,9 +6,9 @@ use proto::operate::Quota;
 use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{Condition, Dependency, LostPolicy, TaskSpec, TaskState};
 use proto::{ScheduleId, TaskId};
+use task_engine::Effect;
 
 use super::{Cluster, cluster, rules, task};
-use crate::effect::Effect;
 
 fn unique() -> TaskSpec {
     task(|keys| keys.unique = Some("item-7".to_owned()))
@@ -38,15 +38,15 @@ fn a_submission_during_a_run_queues_one_further_run() {
     let attempt = cluster.running()[0];
     let second = cluster.accept(unique());
     cluster.change_leader();
-    cluster.core.settings.queue_tasks_max = 2;
+    cluster.core.engine.internals().settings.queue_tasks_max = 2;
     assert_eq!(merged(&mut cluster, unique()), second, "a full queue does not matter");
-    cluster.core.settings.queue_tasks_max = 100;
-    cluster.core.requeue_now(cluster.now(), vec![attempt], "the node has left");
+    cluster.core.engine.internals().settings.queue_tasks_max = 100;
+    cluster.core.engine.requeue_now(cluster.now(), vec![attempt], "the node has left");
     assert_eq!(cluster.running(), [attempt]);
     cluster.assert_why(second, &format!("task {first} has the same unique key"));
 
     // A task that waits for a retry is not merged into, and does not overlap either.
-    cluster.core.cancel_task(cluster.now(), second).expect("waiting");
+    cluster.core.engine.cancel_task(cluster.now(), second).expect("waiting");
     cluster.round(1);
     assert_eq!(cluster.state_of(first), TaskState::Retrying);
     let third = cluster.accept(unique());
@@ -86,7 +86,7 @@ fn debouncing_restarts_the_delay_up_to_the_maximum() {
     assert_eq!(cluster.state_of(id), TaskState::Queued);
     cluster.round(0);
     assert_eq!(cluster.round(0), [id]);
-    assert_eq!(cluster.core.db.get(id).expect("retained").spec.payload, b"4");
+    assert_eq!(cluster.core.db().get(id).expect("retained").spec.payload, b"4");
 }
 
 #[test]
@@ -105,16 +105,16 @@ fn a_replaced_payload_is_admitted_and_placed_like_a_new_one() {
         |response| matches!(response, Submitted::Refused(error) if error.kind == ApiErrorKind::Full);
     assert!(is_full(cluster.offer(as_user.clone(), None, 10)), "the log has no room");
     let quota = Quota { queued: Some(1), bytes: Some(40), ..Quota::default() };
-    cluster.core.db.change_settings(|settings| settings.set_quota("exec", Some(quota)));
-    cluster.core.db.recount_usage();
+    cluster.core.engine.internals().db.change_settings(|settings| settings.set_quota("exec", Some(quota)));
+    cluster.core.engine.internals().db.recount_usage();
     assert!(is_full(cluster.offer(command(&" ".repeat(41)), None, u64::MAX)), "the quota has no room");
 
     assert_eq!(merged(&mut cluster, as_user), id);
     assert!(cluster.core.take_effects().contains(&Effect::DeleteBody(body)));
-    let task = cluster.core.db.get(id).expect("waiting");
+    let task = cluster.core.db().get(id).expect("waiting");
     let user = task.spec.rules().placing.as_ref().and_then(|placing| placing.user.as_deref());
-    assert_eq!((task.state, &task.body, user), (TaskState::Scheduled, &None, Some("backup")));
-    assert_eq!((cluster.core.load(), cluster.core.db.used("exec").bytes), ((0, 0), 34));
+    assert_eq!((task.state(), &task.body, user), (TaskState::Scheduled, &None, Some("backup")));
+    assert_eq!((cluster.core.load(), cluster.core.db().used("exec").bytes), ((0, 0), 34));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::Fence;
 use lifecycle::Progress;
 use proto::api::{Submission, Submitted};
 use proto::config::{ConfigRevision, Workload};
@@ -19,7 +20,6 @@ use task_store::{Database, Task};
 
 use crate::core::tests::cluster::{Cluster, capacity};
 use crate::core::{Configuration, Core};
-use crate::fence::Fence;
 use crate::storage::{Change, Live};
 
 pub(super) struct Leader {
@@ -60,8 +60,8 @@ impl Leader {
             nodes.map(|(node, role)| capacity(64, &["exec"], &[("node", node), ("role", role)])),
         );
         let levels = Arc::new(Levels { cluster: level::THIRD, members: Vec::new() });
-        cluster.core.settings.levels = tokio::sync::watch::channel(levels).1;
-        cluster.core.settings.payload_inline_max = 4_096;
+        cluster.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
+        cluster.core.engine.internals().settings.payload_inline_max = 4_096;
         let mut leader = Self { cluster, log: BTreeMap::new(), room: u64::MAX, written: 0 };
         leader.configure(workload);
         leader
@@ -88,6 +88,7 @@ impl Leader {
         let id = TaskId::from_u128(u128::from(self.cluster.submitted) << 120);
         self.cluster
             .core
+            .engine
             .submit(self.cluster.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000)
             .remove(0)
     }
@@ -101,13 +102,11 @@ impl Leader {
     /// Decides as one turn of the driver does, and returns the changes without writing them.
     pub(super) fn decide(&mut self) -> Vec<Change> {
         let (now, mut room, core) = (self.cluster.now(), self.room, &mut self.cluster.core);
-        core.set_wall(now.wall_ms);
-        core.run_schedules(now, &mut room);
-        core.run_hooks(now, &mut room);
-        core.advance_runs(now, &mut room);
+        core.engine.set_wall(now.wall_ms);
+        core.run_controllers(now, &mut room);
         core.dispatch(now);
         core.take_effects();
-        core.take_news().count();
+        core.take_feed().count();
         core.take_changes()
     }
 
@@ -126,7 +125,7 @@ impl Leader {
         for _ in 0..1_000 {
             let changes = self.decide();
             self.write(changes);
-            if !self.cluster.core.runs_are_due(self.cluster.now()) && !self.cluster.core.has_pending_hooks() {
+            if !self.cluster.core.has_follow_ups(self.cluster.now()) {
                 return;
             }
         }
@@ -137,7 +136,7 @@ impl Leader {
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms / 500 {
             self.cluster.ms += 500;
-            self.cluster.core.set_wall(self.cluster.ms);
+            self.cluster.core.engine.set_wall(self.cluster.ms);
             for node in 0..self.cluster.nodes.len() {
                 if self.cluster.nodes[node].member {
                     self.cluster.beat(node);
@@ -150,11 +149,12 @@ impl Leader {
 
     /// Replaces the leader by one that has read the written changes.
     pub(super) fn fail_over(&mut self) {
-        let (mut settings, now) = (self.cluster.core.settings.clone(), self.cluster.now());
+        let (mut settings, now) = (self.cluster.core.engine.settings().clone(), self.cluster.now());
         settings.token.epoch.0 += 1;
         let db = Database::replay(self.log.values().cloned()).unwrap();
         let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::ZERO);
-        let (rng, fresh) = (StdRng::seed_from_u64(settings.token.epoch.0), self.cluster.core.fleet.fresh);
+        let (rng, fresh) =
+            (StdRng::seed_from_u64(settings.token.epoch.0), self.cluster.core.engine.fleet().fresh);
         self.cluster.core = Core::recover(settings, db, fence, fresh, rng, now, &Progress::default());
         self.cluster.members();
         for node in 0..self.cluster.nodes.len() {
@@ -165,14 +165,14 @@ impl Leader {
     }
 
     pub(super) fn task(&self, id: TaskId) -> &Task {
-        self.cluster.core.db.get(id).expect("retained")
+        self.cluster.core.db().get(id).expect("retained")
     }
 
     /// Returns the open attempts by the names of their tasks, without the prefix `j/`.
     pub(super) fn running(&self) -> BTreeMap<String, AttemptId> {
         let name =
             |id| self.task(id).spec.name.as_deref().unwrap_or_default().trim_start_matches("j/").to_owned();
-        self.cluster.core.attempts.iter().map(|(attempt, _)| (name(attempt.task), attempt)).collect()
+        self.cluster.core.engine.attempts().iter().map(|(attempt, _)| (name(attempt.task), attempt)).collect()
     }
 
     pub(super) fn names(&self) -> String {
@@ -197,9 +197,9 @@ impl Leader {
             result,
             tail,
         };
-        self.cluster.core.attempts.runs(attempt);
+        self.cluster.core.engine.internals().attempts.runs(attempt);
         let report = OutcomeReport { node, incarnation: Incarnation::from_u128(1), outcomes: vec![outcome] };
-        self.cluster.core.outcomes(self.cluster.now(), report);
+        self.cluster.core.engine.outcomes(self.cluster.now(), report);
     }
 
     /// Makes the running task with this name exit, and lets the leader react.

@@ -8,10 +8,11 @@ use proto::operate::{OperateOrder, Said};
 use proto::schedule::{Overlap, ScheduleSpec};
 use proto::task::Condition::{Failure, Success};
 use proto::task::{TaskSpec, TaskState};
+use task_engine::Unmet;
 
 use super::fixture::{Leader, call, step, workload};
+use crate::core::Bulk;
 use crate::core::tests::bounds::set_budget;
-use crate::core::{Bulk, Unmet};
 
 #[test]
 fn a_bulk_cancel_in_several_slices_cancels_the_run_and_starts_no_handler() {
@@ -27,7 +28,7 @@ fn a_bulk_cancel_in_several_slices_cancels_the_run_and_starts_no_handler() {
         assert_eq!(leader.names(), "");
     }
     leader.settle();
-    assert_eq!(leader.task(run).state, TaskState::Cancelled);
+    assert_eq!(leader.task(run).state(), TaskState::Cancelled);
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn a_pause_delays_the_timeout_and_waiting_runs_start_by_priority() {
     leader.pass(1_000);
     leader.exit("a", 0, None);
     assert_eq!(
-        runs.map(|run| leader.task(run).state),
+        runs.map(|run| leader.task(run).state()),
         [TaskState::Succeeded, TaskState::Queued, TaskState::Running]
     );
 }
@@ -73,9 +74,11 @@ fn a_retry_repeats_a_step_whose_result_found_no_room() {
     set_budget(leader.core(), 1 << 20);
     leader.exit("a", 0, Some(&result));
     assert_eq!(leader.states(run), (TaskState::Failed, "succeeded ".repeat(10) + "failed"));
-    assert!(leader.core().lost_results().is_some_and(|it| it.remedy.unwrap().contains(&run.to_string())));
+    assert!(
+        leader.core().engine.lost_results().is_some_and(|it| it.remedy.unwrap().contains(&run.to_string()))
+    );
     set_budget(leader.core(), 1 << 30);
     leader.retry(run);
     leader.exit("a", 0, Some(&result));
-    assert_eq!((leader.names().as_str(), leader.core().lost_results()), ("b", None));
+    assert_eq!((leader.names().as_str(), leader.core().engine.lost_results()), ("b", None));
 }

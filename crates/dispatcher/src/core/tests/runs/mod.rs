@@ -84,7 +84,7 @@ fn a_timeout_holds_the_concurrency_limit_until_the_steps_have_stopped_and_starts
     leader.fail_over();
     leader.pass(2_500);
     assert_eq!(
-        (leader.task(first).state, leader.task(second).state),
+        (leader.task(first).state(), leader.task(second).state()),
         (TaskState::Cancelling, TaskState::Queued)
     );
     let why = leader.cluster.core.why(leader.cluster.now(), leader.task(second), false).reason;
@@ -97,7 +97,7 @@ fn a_timeout_holds_the_concurrency_limit_until_the_steps_have_stopped_and_starts
         leader.task(first).note.as_deref(),
         Some("the run exceeded its timeout of 5.0 s at step list")
     );
-    assert_eq!((leader.task(second).state, leader.names()), (TaskState::Running, "list".to_owned()));
+    assert_eq!((leader.task(second).state(), leader.names()), (TaskState::Running, "list".to_owned()));
 }
 
 #[test]
@@ -107,21 +107,24 @@ fn a_late_success_does_not_change_what_the_run_has_decided() {
     let mut leader = Leader::with_steps(steps);
     let run = leader.submit(call());
     let (attempt, now) = (leader.running()["a"], leader.cluster.now());
-    leader.core().attempts.runs(attempt);
-    leader.core().settle(
+    leader.core().engine.internals().attempts.runs(attempt);
+    leader.core().engine.finish_attempt(
         now,
         attempt,
         AttemptEnd::Lost { reason: "fenced".to_owned() },
-        crate::attempt::Budget::Counts,
+        attempts::Budget::Counts,
     );
     leader.settle();
     leader.report(attempt, AttemptEnd::Exited { code: 0 }, None);
     leader.settle();
     leader.fail_over();
     leader.settle();
-    assert_eq!((leader.task(attempt.task).state, leader.names()), (TaskState::Succeeded, "undo".to_owned()));
+    assert_eq!(
+        (leader.task(attempt.task).state(), leader.names()),
+        (TaskState::Succeeded, "undo".to_owned())
+    );
     leader.exit("undo", 0, None);
-    assert_eq!(leader.task(run).state, TaskState::Failed);
+    assert_eq!(leader.task(run).state(), TaskState::Failed);
     leader.retry(run);
     assert_eq!(leader.names(), "next");
 }
@@ -134,7 +137,7 @@ fn the_overlap_policy_covers_the_whole_run_including_its_retry() {
     config.schedules.insert("s".parse().unwrap(), PlannedSchedule { spec, paused: None });
     let mut leader = Leader::new(config);
     let runs = |leader: &Leader| {
-        Vec::from_iter(leader.cluster.core.db.runs_of(&"j".parse().unwrap()).map(|run| run.id()))
+        Vec::from_iter(leader.cluster.core.db().runs_of(&"j".parse().unwrap()).map(|run| run.id()))
     };
     leader.pass(1_000);
     let context = leader.cluster.core.start_context(leader.task(leader.running()["a"].task)).unwrap();
@@ -145,10 +148,10 @@ fn the_overlap_policy_covers_the_whole_run_including_its_retry() {
     leader.exit("b", 1, None);
     leader.pass(2_000);
     leader.retry(first);
-    assert_eq!((leader.task(first).state, leader.names()), (TaskState::Queued, "a".to_owned()));
+    assert_eq!((leader.task(first).state(), leader.names()), (TaskState::Queued, "a".to_owned()));
     leader.exit("a", 0, None);
     leader.exit("b", 0, None);
-    assert_eq!((leader.task(first).state, leader.names()), (TaskState::Running, "b".to_owned()));
+    assert_eq!((leader.task(first).state(), leader.names()), (TaskState::Running, "b".to_owned()));
 }
 
 #[test]
@@ -156,7 +159,7 @@ fn steps_are_retained_as_long_as_their_run_and_nothing_remains_afterward() {
     let mut leader = Leader::with_steps(pipeline());
     leader.pass(2_000);
     let records = leader.log.len();
-    let retention = &mut leader.core().settings.retention;
+    let retention = &mut leader.core().engine.internals().settings.retention;
     (retention.count, retention.failed_age, retention.state_age) =
         (0, Duration::from_secs(60), Duration::ZERO);
     let run = leader.submit(call());
@@ -166,9 +169,9 @@ fn steps_are_retained_as_long_as_their_run_and_nothing_remains_afterward() {
         leader.exit(name, code, None);
     }
     leader.pass(40_000);
-    assert_eq!(leader.cluster.core.db.steps_of(leader.task(run)).count(), 4);
+    assert_eq!(leader.cluster.core.db().steps_of(leader.task(run)).count(), 4);
     leader.pass(30_000);
-    assert_eq!((leader.cluster.core.db.iter().count(), leader.log.len()), (0, records));
+    assert_eq!((leader.cluster.core.db().iter().count(), leader.log.len()), (0, records));
 }
 
 #[test]
@@ -189,7 +192,7 @@ fn a_run_waits_for_room_to_begin_and_then_always_continues() {
 #[test]
 fn the_hook_of_a_run_gets_the_output_of_the_failed_step_and_the_general_hook_runs_once() {
     let mut leader = Leader::with_steps(vec![step("a", &[])]);
-    leader.core().settings.on_failure.command = Some("general".to_owned());
+    leader.core().engine.internals().settings.on_failure.command = Some("general".to_owned());
     leader.fail_over();
     let mut hooked = call();
     hooked.rules.get_or_insert_default().on_failure = Some("own".to_owned());
@@ -226,7 +229,7 @@ fn the_records_per_step_do_not_grow_with_the_run() {
         let for_each = Some(serde_json::to_string(&vec![0; items]).unwrap());
         let mut leader = Leader::with_steps(vec![JobStep { for_each, ..step("each", &[]) }]);
         let run = leader.submit(call());
-        while !leader.task(run).state.is_final() {
+        while !leader.task(run).state().is_final() {
             for attempt in leader.running().into_values() {
                 leader.report(attempt, AttemptEnd::Exited { code: 0 }, None);
             }
@@ -243,9 +246,9 @@ fn the_tolerance_limit_rejects_a_new_job_and_shortens_the_steps_of_a_stored_one(
     let mut tolerant = step("a", &[]);
     tolerant.task.rules.get_or_insert_default().disconnect_tolerance_ms = Some(60_000);
     let mut leader = Leader::with_steps(vec![tolerant.clone()]);
-    leader.core().settings.disconnect_tolerance_max = Duration::from_secs(1);
+    leader.core().engine.internals().settings.disconnect_tolerance_max = Duration::from_secs(1);
     leader.submit(call());
-    assert_eq!(leader.core().db.tolerance_ms_max(), Some(1_000));
+    assert_eq!(leader.core().db().tolerance_ms_max(), Some(1_000));
     let changed = workload(Job { steps: vec![tolerant, step("b", &[])], ..Job::default() });
     let refusals = leader.core().examine_workload(&changed, u64::MAX).unwrap().refusals;
     assert!(

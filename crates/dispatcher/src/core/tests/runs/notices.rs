@@ -19,8 +19,8 @@ pub(super) fn notifying(mut workload: Workload) -> Workload {
 
 /// Confirms the delivery of all notices, and returns their events and subjects.
 fn deliver(leader: &mut Leader) -> Vec<String> {
-    assert_eq!(leader.core().notices_of("other"), []);
-    let notices = leader.core().notices_of("ops");
+    assert_eq!(leader.core().notices().notices_of("other"), []);
+    let notices = leader.core().notices().notices_of("ops");
     leader.core().notices_delivered("ops", &Vec::from_iter(notices.iter().map(|it| (it.id, it.count))));
     leader.settle();
     notices.iter().map(|notice| format!("{} {}", notice.event, notice.subject)).collect()
@@ -33,7 +33,7 @@ fn a_failure_waits_for_delivery_across_leaders_and_the_next_success_is_a_recover
     let run = leader.submit(call());
     leader.exit("a", 1, Some("disk full"));
     leader.fail_over();
-    let [notice] = &leader.core().notices_of("ops")[..] else { panic!("one notice") };
+    let [notice] = &leader.core().notices().notices_of("ops")[..] else { panic!("one notice") };
     assert_eq!((notice.task, notice.output.as_deref()), (Some(run), Some("disk full")));
     assert_eq!(deliver(&mut leader), ["failed job j"]);
     leader.fail_over();
@@ -82,7 +82,7 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
         let mut spec = command(&["false"]);
         spec.name = Some(number.to_string());
         let now = leader.cluster.now();
-        leader.core().create(now, proto::TaskId::from_u128(number + 1), spec, None);
+        leader.core().engine.create(now, proto::TaskId::from_u128(number + 1), spec, None);
         leader.settle();
         leader.report(leader.running()[&number.to_string()], AttemptEnd::Exited { code: 1 }, None);
         leader.settle();
@@ -90,10 +90,10 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
     (0..400).for_each(|number| fail(&mut leader, number));
     let (id, now_ms) = (proto::TaskId::from_u128(1_000), leader.cluster.ms);
     let spec = TaskSpec { name: Some("payment".to_owned()), ..TaskSpec::new("pay", Vec::new()) };
-    leader.core().db.insert(task_store::Task::new(id, spec, None, now_ms));
-    leader.core().db.change(id, |task| task.finish(TaskState::Failed, now_ms));
+    leader.core().engine.internals().db.insert(task_store::Task::new(id, spec, None, now_ms));
+    leader.core().engine.internals().db.change(id, |task| task.finish(TaskState::Failed, now_ms));
     leader.settle();
-    let sent = leader.core().notices_of("ops");
+    let sent = leader.core().notices().notices_of("ops");
     assert!(sent.last().is_some_and(|it| it.subject.contains("payment")), "another kind is not merged");
     assert_eq!((sent.len(), sent.iter().map(|it| it.count).sum::<u64>()), (258, 401));
 
@@ -102,7 +102,7 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
     for _ in 0..2 {
         leader.core().notices_delivered("ops", &Vec::from_iter(sent.iter().map(|it| (it.id, it.count))));
     }
-    assert_eq!(Vec::from_iter(leader.core().notices_of("ops").iter().map(|it| it.count)), [1]);
+    assert_eq!(Vec::from_iter(leader.core().notices().notices_of("ops").iter().map(|it| it.count)), [1]);
 }
 
 #[test]

@@ -51,14 +51,14 @@ fn no_step_runs_twice_or_against_its_condition_and_every_failure_is_reported() {
             } else {
                 leader.write(changes);
             }
-            if leader.task(run).state.is_final() {
+            if leader.task(run).state().is_final() {
                 break;
             }
         }
 
         // The expected steps follow from the recorded outcomes alone.
         let tasks: BTreeMap<_, _> =
-            leader.cluster.core.db.steps_of(leader.task(run)).map(|it| (it.id(), it)).collect();
+            leader.cluster.core.db().steps_of(leader.task(run)).map(|it| (it.id(), it)).collect();
         let view = leader.cluster.core.run_view(&run.to_string(), &RunQuery::default()).unwrap();
         let (mut succeeded, mut failed, mut any_failed) = (BTreeSet::new(), BTreeSet::new(), false);
         for (step, view) in job.steps.iter().zip(view.steps) {
@@ -82,7 +82,7 @@ fn no_step_runs_twice_or_against_its_condition_and_every_failure_is_reported() {
                 "seed {seed}: {}",
                 step.name
             );
-            let has_failed = own.iter().any(|task| task.state != TaskState::Succeeded);
+            let has_failed = own.iter().any(|task| task.state() != TaskState::Succeeded);
             any_failed |= has_failed;
             if has_failed
                 || step.after.iter().any(|it| it.on == Condition::Success && failed.contains(&it.step))
@@ -92,9 +92,9 @@ fn no_step_runs_twice_or_against_its_condition_and_every_failure_is_reported() {
                 succeeded.insert(step.name.clone());
             }
         }
-        assert_eq!(leader.task(run).state == TaskState::Failed, any_failed, "seed {seed}");
+        assert_eq!(leader.task(run).state() == TaskState::Failed, any_failed, "seed {seed}");
         assert_eq!(
-            leader.core().notices_of("ops").iter().any(|it| it.event == Event::Failed),
+            leader.core().notices().notices_of("ops").iter().any(|it| it.event == Event::Failed),
             any_failed,
             "seed {seed}"
         );

@@ -11,14 +11,14 @@ impl SimulatedCluster {
             }
         }
         let mut held: BTreeMap<&str, (u32, usize)> = BTreeMap::new();
-        for task in running.keys().filter_map(|id| self.core.db.get(*id)) {
+        for task in running.keys().filter_map(|id| self.core.db().get(*id)) {
             for limit in &task.spec.rules().limits {
                 held.entry(&limit.key).or_insert((limit.max, 0)).1 += running[&task.id()].len();
             }
             for dependency in &task.spec.rules().after {
                 // What a person retries starts at once, and may run again itself.
                 let free = [task.id(), dependency.task].iter().any(|id| self.retried.contains(id));
-                let end = self.core.db.get(dependency.task).map(|task| task.state);
+                let end = self.core.db().get(dependency.task).map(|task| task.state());
                 let started =
                     format!("{} runs at {} ms, while {} is {end:?}", task.id(), self.ms, dependency.task);
                 match dependency.on {
@@ -31,37 +31,37 @@ impl SimulatedCluster {
             assert!(count <= max as usize, "{count} run under {key} at {} ms, of {max}", self.ms);
         }
         for (task, attempts) in running {
-            let policy = self.core.db.get(task).map(|task| task.spec.on_lost);
-            let limited = self.core.db.get(task).is_some_and(|task| !task.spec.rules().limits.is_empty());
+            let policy = self.core.db().get(task).map(|task| task.spec.on_lost);
+            let limited = self.core.db().get(task).is_some_and(|task| !task.spec.rules().limits.is_empty());
             if policy != Some(LostPolicy::RequeueNow) || limited {
                 assert!(attempts.len() <= 1, "attempts overlap at {} ms: {attempts:?}", self.ms);
             }
         }
         for task in &self.accepted {
             assert!(self.log.get(&task.as_u128()).is_some_and(|(_, body)| body.is_some()), "{task} is lost");
-            assert!(self.core.db.get(*task).is_some(), "{task} is forgotten");
+            assert!(self.core.db().get(*task).is_some(), "{task} is forgotten");
         }
         self.check_schedules();
         self.check_counts();
         self.check_parted();
         self.check_never_started();
-        self.core.queue.check();
+        self.core.engine.queue().check();
     }
 
     /// Each failure of a task with a hook has run it as one task, and was named once at the most.
     fn check_hooks(&self) {
         let mut hooks: BTreeMap<TaskId, usize> = BTreeMap::new();
-        for failed in self.core.db.iter().filter_map(hook_of) {
+        for failed in self.core.db().iter().filter_map(hook_of) {
             *hooks.entry(failed).or_default() += 1;
         }
         for (id, count) in &hooks {
-            let task = self.core.db.get(*id).expect("a hook's task is known");
+            let task = self.core.db().get(*id).expect("a hook's task is known");
             assert!(task.spec.rules().on_failure.is_some(), "{task:?} has a hook");
             assert!(*count == 1 || self.retried.contains(id), "{count} hooks of {task:?}");
         }
-        for task in self.core.db.iter() {
+        for task in self.core.db().iter() {
             assert!(!task.hook_due(), "{task:?} waits for its hook");
-            let failed = task.state.is_failure() && task.spec.rules().on_failure.is_some();
+            let failed = task.state().is_failure() && task.spec.rules().on_failure.is_some();
             assert!(!failed || hooks.contains_key(&task.id()), "{task:?} has no hook");
             let told = self.told.iter().filter(|failure| failure.task == task.id()).count();
             assert!(told <= 1 || self.retried.contains(&task.id()), "{task:?} was named {told} times");
@@ -98,27 +98,27 @@ impl SimulatedCluster {
             self.advance(100);
             self.check();
             if round > 3
-                && self.core.db.iter().all(|task| task.state.is_final())
-                && self.core.attempts.len() == 0
+                && self.core.db().iter().all(|task| task.state().is_final())
+                && self.core.engine.attempts().len() == 0
             {
                 break;
             }
         }
-        let unfinished: Vec<_> = self.core.db.iter().filter(|task| !task.state.is_final()).collect();
+        let unfinished: Vec<_> = self.core.db().iter().filter(|task| !task.state().is_final()).collect();
         assert!(
             unfinished.is_empty(),
             "at {} ms these never end: {unfinished:#?} {:#?}",
             self.ms,
-            self.core.attempts
+            self.core.engine.attempts()
         );
         self.check_ticks();
         self.check_hooks();
         self.check_known();
         for task in &self.done {
-            let state = self.core.db.get(*task).map(|task| task.state);
+            let state = self.core.db().get(*task).map(|task| task.state());
             assert_eq!(state, Some(TaskState::Succeeded), "{task}, whose success was acknowledged");
         }
-        for task in self.core.db.iter() {
+        for task in self.core.db().iter() {
             assert!(task.lost <= 4 && task.failed <= 3, "{task:?} had more attempts than it may");
         }
     }

@@ -12,7 +12,7 @@ impl SimulatedCluster {
     /// Returns a world whose leader has a ledger, and in which node 0 runs one task and has lost its session.
     fn disconnected(roster: &[&str], choice: u8) -> (Self, SharedLedger, TaskId) {
         let (mut world, ledger) = (Self::with(3, FENCE_MS), ledger(roster, FENCE_MS));
-        world.core.settings.ledger = Some(ledger.clone());
+        world.core.engine.internals().settings.ledger = Some(ledger.clone());
         world.beat(0);
         let id = world.submit_and_work(choice);
         assert_eq!(world.machines[0].processes.len(), 1);
@@ -22,7 +22,7 @@ impl SimulatedCluster {
 
     fn expire_session(&mut self) {
         let members: Vec<_> = self.machines[1..].iter().map(Machine::member).collect();
-        self.core.members(self.now(), &members);
+        self.core.engine.members(self.now(), &members);
     }
 
     /// Lets node 0 continue its attempts under a new promise. Returns false if the promise is denied.
@@ -56,7 +56,8 @@ fn attempts_are_abandoned_only_after_the_last_promise() {
 #[test]
 fn a_tolerant_attempt_can_get_promises_until_it_is_abandoned() {
     let (mut world, ledger) = (SimulatedCluster::with(3, FENCE_MS), ledger(&["n1", "n0"], FENCE_MS));
-    (world.core.settings.ledger, world.setup.tolerance_ms) = (Some(ledger.clone()), Some(FENCE_MS));
+    (world.core.engine.internals().settings.ledger, world.setup.tolerance_ms) =
+        (Some(ledger.clone()), Some(FENCE_MS));
     let id = world.one_runs();
     world.live(2 * FENCE_MS - 20, Some(0));
     assert!(world.renew(&ledger));
@@ -84,7 +85,7 @@ fn a_leader_that_may_not_know_all_promises_waits_except_for_requeue_now() {
             assert!(why.contains("once the leader is admitted to the failsafe roster, or"), "{why}");
             world.live(4 * FENCE_MS, Some(0));
             let node = world.machines[0].node.clone();
-            assert_eq!(world.core.release_node(world.now(), &node).expect("absent").attempts, 1);
+            assert_eq!(world.core.engine.release_node(world.now(), &node).expect("absent").attempts, 1);
         }
     }
 }
@@ -110,13 +111,13 @@ fn a_node_without_a_session_finishes_its_attempts_and_gets_no_new_ones() {
         world.live(3 * FENCE_MS, None);
         assert_eq!((world.attempts_of(id).len(), world.machines[0].ran.len()), (1, 1));
         if is_cancelled {
-            world.core.cancel_task(world.now(), id).expect("running");
+            world.core.engine.cancel_task(world.now(), id).expect("running");
         } else {
             world.finish_one(0, 1);
         }
         world.live(40, None);
         world.report(0);
         let expected = if is_cancelled { TaskState::Cancelled } else { TaskState::Succeeded };
-        assert_eq!(world.core.db.state_of(id), Some(expected));
+        assert_eq!(world.core.db().state_of(id), Some(expected));
     }
 }

@@ -30,7 +30,7 @@ impl SimulatedCluster {
     /// Checks that a leader waits only for attempts that a daemon had when it stopped in order.
     pub(super) fn check_parted(&self) {
         for (node, incarnation, had) in &self.parted {
-            let mut open = self.core.attempts.on(node, *incarnation);
+            let mut open = self.core.engine.attempts().on(node, *incarnation);
             open.retain(|attempt| !had.contains(attempt));
             assert!(open.is_empty(), "{node} never had {open:?}, which wait for its fence at {} ms", self.ms);
         }
@@ -68,7 +68,7 @@ struct Stop {
     calls: Vec<Call>,
     beats: Vec<Beat>,
     /// Questions of the leader that are under way.
-    asks: Vec<Ask>,
+    asks: Vec<Query>,
     /// The node has started the task.
     ran: bool,
 }
@@ -77,7 +77,7 @@ struct Stop {
 enum Step {
     Commit,
     /// The node answers what the leader is uncertain of.
-    Answer,
+    QueryResponse,
     /// A call arrives at the node.
     Arrive(usize),
     /// The answer of a start arrives at the leader.
@@ -131,7 +131,8 @@ impl Stop {
         let mut spec = TaskSpec::new("noop", vec![]);
         // So that it shows whether a start that never began counts as a loss.
         spec.on_lost = LostPolicy::Fail;
-        let submitted = stop.core.submit(NOW, vec![(Submission { id: TASK, spec }, None)], &mut 1_000_000);
+        let submitted =
+            stop.core.engine.submit(NOW, vec![(Submission { id: TASK, spec }, None)], &mut 1_000_000);
         assert_eq!(submitted, [Submitted::Accepted { id: TASK }]);
         stop.write();
         stop.commit_all();
@@ -141,7 +142,7 @@ impl Stop {
     fn members(&mut self) {
         let present = [&self.node, &self.other].into_iter().filter(|machine| machine.alive);
         let members: Vec<_> = present.map(Machine::member).collect();
-        self.core.members(NOW, &members);
+        self.core.engine.members(NOW, &members);
     }
 
     /// The leader's turn after each event: it assigns what waits, sends what may be sent, and writes down what it has decided.
@@ -155,12 +156,12 @@ impl Stop {
                 self.started(&batch, StartResult::Replies(replies));
             }
         }
-        self.asks.extend(self.core.next_asks(NOW));
+        self.asks.extend(self.core.engine.next_queries(NOW));
         self.write();
     }
 
     fn write(&mut self) {
-        let (changes, effects) = (self.core.db.take_changes(), self.core.take_effects());
+        let (changes, effects) = (self.core.engine.internals().db.take_changes(), self.core.take_effects());
         if !changes.is_empty() || !effects.is_empty() {
             self.pending.push_back((changes, effects));
         }
@@ -179,9 +180,9 @@ impl Stop {
     /// The other node's heartbeats, until it gets tasks.
     fn greet(&mut self) {
         for _ in 0..2 {
-            if let Some(reply) = self.core.heartbeat(NOW, self.other.heartbeat()) {
-                self.core.answered(NOW, &self.other.node, self.other.incarnation());
-                self.other.answered(1_000, &reply, 1_000);
+            if let Some(reply) = self.core.engine.heartbeat(NOW, self.other.heartbeat()) {
+                self.core.engine.acknowledged(NOW, &self.other.node, self.other.incarnation());
+                self.other.acknowledged(1_000, &reply, 1_000);
             }
         }
     }
@@ -189,7 +190,7 @@ impl Stop {
     fn steps(&self) -> Vec<Step> {
         let mut steps = Vec::new();
         steps.extend((!self.pending.is_empty()).then_some(Step::Commit));
-        steps.extend((!self.asks.is_empty()).then_some(Step::Answer));
+        steps.extend((!self.asks.is_empty()).then_some(Step::QueryResponse));
         for (number, call) in self.calls.iter().enumerate() {
             steps.extend(call.answer.is_none().then_some(Step::Arrive(number)));
             steps.extend((!call.returned && call.answer.is_some()).then_some(Step::Return(number)));
@@ -220,17 +221,17 @@ impl Stop {
                 self.commits += 1;
                 for effect in effects {
                     match effect {
-                        Effect::Start(attempt) => self.core.may_send(attempt),
-                        Effect::Cancel(attempt) => self.core.ask_cancel(NOW, attempt),
+                        Effect::Start(attempt) => self.core.engine.may_send(attempt),
+                        Effect::Cancel(attempt) => self.core.engine.request_cancel(NOW, attempt),
                         _ => {}
                     }
                 }
             }
-            Step::Answer => {
+            Step::QueryResponse => {
                 for ask in std::mem::take(&mut self.asks) {
                     let machine = if ask.node == self.node.node { &mut self.node } else { &mut self.other };
                     let answer = machine.alive.then(|| machine.answer(&ask, self.epoch, 1_000));
-                    self.core.asked(NOW, ask, answer.ok_or_else(|| "unreachable".to_owned()));
+                    self.core.engine.query_finished(NOW, ask, answer.ok_or_else(|| "unreachable".to_owned()));
                 }
             }
             Step::Arrive(number) => {
@@ -249,7 +250,7 @@ impl Stop {
                     None => StartResult::Uncertain("no answer".to_owned()),
                 };
                 let attempts = call.batch.starts.iter().map(|(start, _)| start.attempt).collect();
-                assert_eq!(self.core.started(NOW, &self.node.node, attempts, result), Ok(()));
+                assert_eq!(self.core.engine.started(NOW, &self.node.node, attempts, result), Ok(()));
             }
             Step::Close => self.node.close(true, 1_000),
             Step::Beat => {
@@ -259,9 +260,9 @@ impl Stop {
             Step::Hear(number) => {
                 let beat = &mut self.beats[number];
                 let Some(sent) = beat.sent.take() else { return };
-                let reply = self.core.heartbeat(NOW, sent);
+                let reply = self.core.engine.heartbeat(NOW, sent);
                 if reply.is_some() {
-                    self.core.answered(NOW, &self.node.node, self.node.incarnation());
+                    self.core.engine.acknowledged(NOW, &self.node.node, self.node.incarnation());
                 }
                 self.turn();
                 let beat = &mut self.beats[number];
@@ -272,12 +273,13 @@ impl Stop {
                 let beat = &mut self.beats[number];
                 let Some((reply, _)) = beat.reply.take() else { return };
                 self.node.parted |= beat.parting && reply.token.epoch.0 >= self.node.floor;
-                self.node.answered(1_000, &reply, 1_000);
+                self.node.acknowledged(1_000, &reply, 1_000);
             }
             Step::Report => {
                 let outcomes = self.node.spool.values().cloned().collect();
                 let (node, incarnation) = (self.node.node.clone(), self.node.incarnation());
-                let acknowledged = self.core.outcomes(NOW, OutcomeReport { node, incarnation, outcomes });
+                let acknowledged =
+                    self.core.engine.outcomes(NOW, OutcomeReport { node, incarnation, outcomes });
                 self.turn();
                 self.commit_all();
                 self.node.spool.retain(|attempt, _| !acknowledged.contains(attempt));
@@ -308,7 +310,7 @@ impl Stop {
 
     fn started(&mut self, batch: &Batch, result: StartResult) {
         let attempts = batch.starts.iter().map(|(start, _)| start.attempt).collect();
-        assert_eq!(self.core.started(NOW, &batch.node, attempts, result), Ok(()));
+        assert_eq!(self.core.engine.started(NOW, &batch.node, attempts, result), Ok(()));
     }
 
     /// The node has ended: its task goes on at once, and only a task that had begun there is lost.
@@ -319,12 +321,12 @@ impl Stop {
             }
         }
         for _ in 0..3 {
-            self.take(Step::Answer);
+            self.take(Step::QueryResponse);
             self.commit_all();
         }
-        let task = self.core.db.get(TASK).expect("accepted");
+        let task = self.core.db().get(TASK).expect("accepted");
         let expected = if self.ran { (TaskState::Lost, 0) } else { (TaskState::Running, 1) };
-        assert_eq!((task.state, self.other.processes.len()), expected, "after {steps:?}: {task:?}");
+        assert_eq!((task.state(), self.other.processes.len()), expected, "after {steps:?}: {task:?}");
     }
 }
 

@@ -12,7 +12,8 @@ pub(super) const OWNER: &str = "user:ada";
 impl SimulatedCluster {
     /// Reads what a turn has added to the feed.
     pub(super) fn read_feed(&mut self) {
-        for (_, moved) in self.core.db.take_moved() {
+        for entry in self.core.take_feed() {
+            let crate::changes::FeedEvent::Moved(moved) = entry.news else { continue };
             let before = self.known.insert(moved.task, moved.to);
             assert_eq!(before, moved.from, "{} skips a state at {} ms", moved.task, self.ms);
         }
@@ -20,15 +21,15 @@ impl SimulatedCluster {
 
     /// Whoever has read the feed knows what the lists would say.
     pub(super) fn check_known(&self) {
-        for task in self.core.db.iter() {
-            assert_eq!(self.known.get(&task.id()), Some(&task.state), "{} moved unseen", task.id());
+        for task in self.core.db().iter() {
+            assert_eq!(self.known.get(&task.id()), Some(&task.state()), "{} moved unseen", task.id());
         }
     }
 
     /// Another leader has its own feed: its readers begin with lists.
     pub(super) fn read_lists(&mut self) {
-        self.core.db.take_moved();
-        self.known = self.core.db.iter().map(|task| (task.id(), task.state)).collect();
+        self.core.take_feed().count();
+        self.known = self.core.db().iter().map(|task| (task.id(), task.state())).collect();
         self.bulk = None;
     }
 
@@ -42,17 +43,15 @@ impl SimulatedCluster {
             owner: Some(OWNER.to_owned()),
             as_of_ms: None,
         };
-        self.bulk = Some(
-            Bulk::new(&self.core, self.now(), order, crate::core::requeue::Unmet::Reject)
-                .expect("it can match"),
-        );
+        self.bulk =
+            Some(Bulk::new(&self.core, self.now(), order, task_engine::Unmet::Reject).expect("it can match"));
     }
 
     /// Carries out the next slice of that order.
     pub(super) fn advance_bulk(&mut self) {
         let Some(mut bulk) = self.bulk.take() else { return };
         let ended = |core: &Core| -> BTreeSet<TaskId> {
-            core.db.iter().filter(|task| task.state.is_final()).map(|task| task.id()).collect()
+            core.db().iter().filter(|task| task.state().is_final()).map(|task| task.id()).collect()
         };
         let before = ended(&self.core);
         let answer = self.core.advance(self.now(), &mut bulk);

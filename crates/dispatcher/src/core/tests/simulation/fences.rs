@@ -34,7 +34,7 @@ impl SimulatedCluster {
     /// Commits the first record of a leader that is about to grant a longer fence.
     pub(super) fn commit_longer_fence(&mut self) {
         if self.setup.fence_ms > FENCE_MS {
-            let changes = lead(&self.log, self.epoch, self.now(), self.setup).db.take_changes();
+            let changes = lead(&self.log, self.epoch, self.now(), self.setup).take_changes();
             self.persist(changes.into_iter().filter(|change| change.key == 0).collect());
         }
     }
@@ -47,7 +47,7 @@ impl SimulatedCluster {
     }
 
     fn usual_ms(&self) -> u128 {
-        self.core.db.meta().usual().as_millis()
+        self.core.db().meta().usual().as_millis()
     }
 
     /// Returns the time until the task has a second attempt, while node 0 is silent and the leader changes every `term_ms`.
@@ -90,7 +90,7 @@ impl SimulatedCluster {
             _ => {
                 let machine = &self.machines[index];
                 if !machine.alive && machine.processes.is_empty() && machine.orphans.is_empty() {
-                    let _ = self.core.release_node(self.now(), &machine.node.clone());
+                    let _ = self.core.engine.release_node(self.now(), &machine.node.clone());
                     self.write(Vec::new(), None);
                 }
             }
@@ -109,7 +109,7 @@ proptest! {
         for step in steps {
             world.setup.tolerance_ms = (level == 3 && step.1.is_multiple_of(2)).then_some(2 * FENCE_MS);
             world.step_with_fences(step);
-            prop_assert!(level == 3 || world.core.db.meta().revoked().is_empty());
+            prop_assert!(level == 3 || world.core.db().meta().revoked().is_empty());
         }
         world.settle();
     }
@@ -122,7 +122,7 @@ fn an_attempt_waits_for_the_fence_if_its_node_loses_power_after_the_farewell() {
     for step in [(36, 1, 0), (27, 1, 4), (44, 2, 1), (61, 1, 0), (27, 1, 0)] {
         world.step_with_fences(step);
     }
-    assert_eq!(world.core.attempts.on_node(&world.machines[1].node).count(), 1);
+    assert_eq!(world.core.engine.attempts().on_node(&world.machines[1].node).count(), 1);
     world.settle();
 }
 
@@ -139,7 +139,7 @@ fn a_fence_ends_although_leaders_crash_more_often_than_it_lasts() {
         let waited = world.until_rerun(id, 300);
         assert!((right..3 * right).contains(&waited), "{waited} ms");
         world.live(40, Some(0));
-        assert_eq!(world.core.db.meta().revoked(), []);
+        assert_eq!(world.core.db().meta().revoked(), []);
     }
 }
 
@@ -153,7 +153,7 @@ fn a_node_that_returns_keeps_its_attempt_and_gets_a_whole_fence() {
             world.crash(0);
         }
         world.live(FENCE_MS - 40, Some(0));
-        assert_eq!(world.core.db.meta().revoked().len(), 1);
+        assert_eq!(world.core.db().meta().revoked().len(), 1);
         world.restart(0, Boot::Adopts);
         // The second heartbeat finds the withdrawal decided, but not committed.
         for lost in [true, !answered] {
@@ -230,7 +230,7 @@ fn a_revocation_from_a_snapshot_shortens_neither_fence_nor_tolerance() {
         let (node, incarnation) = (world.machines[0].node.clone(), world.machines[0].incarnation());
         let cluster = ClusterId::from_u128(2);
         let foreign = task_store::Revocation { node, incarnation, cluster, left_ms: 0, elapsed_ms: LONG_MS };
-        world.core.db.set_fences(FENCE_MS, BTreeMap::new(), vec![foreign]);
+        world.core.engine.internals().db.set_fences(FENCE_MS, BTreeMap::new(), vec![foreign]);
         world.write(Vec::new(), None);
         world.lead_with(FENCE_MS);
         assert!(world.until_rerun(id, LONG_MS) >= FENCE_MS + tolerance_ms.unwrap_or(0));
@@ -243,7 +243,12 @@ fn a_release_is_rejected_while_the_node_may_be_alive() {
     let id = world.one_runs();
     let node = world.machines[0].node.clone();
     let release = |world: &mut SimulatedCluster| {
-        world.core.release_node(world.now(), &node).map(|done| done.attempts).map_err(|error| error.kind)
+        world
+            .core
+            .engine
+            .release_node(world.now(), &node)
+            .map(|done| done.attempts)
+            .map_err(|error| error.kind)
     };
     world.live(FENCE_MS, Some(0));
     assert_eq!(release(&mut world), Err(ApiErrorKind::Conflict), "a silent member");

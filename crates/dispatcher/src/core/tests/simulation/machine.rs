@@ -124,7 +124,7 @@ impl Machine {
     }
 
     /// Answers the questions of the leader of this epoch.
-    pub(super) fn answer(&mut self, ask: &Ask, epoch: u64, ms: u64) -> Answer {
+    pub(super) fn answer(&mut self, ask: &Query, epoch: u64, ms: u64) -> QueryResponse {
         self.floor = self.floor.max(epoch);
         for attempt in &ask.cancel {
             self.end(*attempt, AttemptEnd::Cancelled, ms);
@@ -139,7 +139,7 @@ impl Machine {
             running: self.processes.keys().copied().collect(),
             outcomes: self.spool.values().cloned().collect(),
         };
-        Answer { presences, inventory }
+        QueryResponse { presences, inventory }
     }
 
     /// Accepts no start any more, and ends what runs; without `kill`, only what cannot go on without the daemon.
@@ -202,7 +202,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn answered(&mut self, sent: u64, reply: &HeartbeatReply, ms: u64) {
+    pub(super) fn acknowledged(&mut self, sent: u64, reply: &HeartbeatReply, ms: u64) {
         if reply.token.epoch.0 < self.floor || Some(reply.grant) < self.grant {
             return;
         }

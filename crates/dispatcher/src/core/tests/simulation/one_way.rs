@@ -3,7 +3,6 @@
 use failpoints::Bug;
 use proto::level::{MemberLevel, THIRD};
 use proto::progress::AttemptReport;
-use task_store::NEVER_STARTED;
 
 use super::*;
 
@@ -22,7 +21,7 @@ pub(super) enum Inbound {
 const FAULTS: [Inbound; 3] = [Inbound::Rejected, Inbound::Stalled, Inbound::SmallOnly];
 
 impl Inbound {
-    pub(super) fn passes(self, ask: &Ask) -> bool {
+    pub(super) fn passes(self, ask: &Query) -> bool {
         self == Self::Open || self == Self::SmallOnly && !ask.probe
     }
 }
@@ -44,7 +43,7 @@ impl SimulatedCluster {
             level: if machine.old { 2 } else { THIRD },
         });
         let levels = Levels { cluster: self.setup.level, members: members.collect() };
-        self.core.settings.levels = tokio::sync::watch::channel(Arc::new(levels)).1;
+        self.core.engine.internals().settings.levels = tokio::sync::watch::channel(Arc::new(levels)).1;
     }
 
     /// Reconnects a node, and breaks or repairs the link for the leader's calls.
@@ -57,9 +56,9 @@ impl SimulatedCluster {
     pub(super) fn check_never_started(&self) {
         for attempt in self.machines.iter().flat_map(|machine| &machine.ran) {
             let end =
-                self.core.db.get(attempt.task).and_then(|task| task.attempt(attempt.number)?.end.as_ref());
+                self.core.db().get(attempt.task).and_then(|task| task.attempt(attempt.number)?.end.as_ref());
             let denied =
-                matches!(end, Some(AttemptEnd::Lost { reason }) if reason.starts_with(NEVER_STARTED));
+                matches!(end, Some(AttemptEnd::Lost { reason }) if reason.starts_with("never started: "));
             assert!(!denied, "{attempt} has run, and is recorded as {end:?}");
         }
     }
@@ -75,7 +74,7 @@ impl SimulatedCluster {
     }
 
     fn state_of(&self, id: TaskId) -> TaskState {
-        self.core.db.get(id).expect("accepted").state
+        self.core.db().get(id).expect("accepted").state()
     }
 
     fn runs_on(&self, id: TaskId) -> Vec<usize> {
@@ -92,7 +91,7 @@ impl SimulatedCluster {
 
     fn injecting(failpoints: Failpoints) -> Self {
         let mut world = Self::new();
-        world.core.settings.failpoints = failpoints;
+        world.core.engine.internals().settings.failpoints = failpoints;
         world
     }
 }
@@ -108,7 +107,7 @@ fn an_unconfirmed_start_moves_for_free_and_never_arrives_later() {
         }
         world.live(3_000, None);
         world.deliver_late(0);
-        let task = world.core.db.get(id).expect("accepted");
+        let task = world.core.db().get(id).expect("accepted");
         assert!(matches!(world.runs_on(id)[..], [1 | 2]), "{fault:?} {change_leader}: {task:?}");
         assert_eq!((task.failed, task.lost, world.runs_on(running)), (0, 0, vec![0]));
     }
@@ -124,15 +123,15 @@ fn a_start_that_arrives_before_the_new_grant_is_not_revoked() {
         world.send_beat(index);
         world.deliver_beat(index, true);
         world.deliver_late(index);
-        assert!(world.core.heartbeat(world.now(), stale).is_some());
+        assert!(world.core.engine.heartbeat(world.now(), stale).is_some());
         if finishes {
             world.finish_one(index, 1);
         }
         world.live(2_000, None);
         world.finish_one(index, 1);
         world.report(index);
-        let task = world.core.db.get(id).expect("accepted");
-        assert_eq!((task.state, task.attempt_count), (TaskState::Succeeded, 1), "{index} {finishes}");
+        let task = world.core.db().get(id).expect("accepted");
+        assert_eq!((task.state(), task.attempt_count), (TaskState::Succeeded, 1), "{index} {finishes}");
     }
 }
 
@@ -148,7 +147,7 @@ fn the_fence_frees_a_start_if_the_node_cannot_use_the_responses_to_its_heartbeat
     world.deliver_late(0);
     assert_eq!((world.state_of(id), world.runs_on(id)), (TaskState::Lost, vec![]));
     world.live(100, None);
-    assert!(world.core.fleet.get(&world.machines[0].node).is_some_and(|runner| runner.holds_grant));
+    assert!(world.core.engine.fleet().get(&world.machines[0].node).is_some_and(|runner| runner.holds_grant));
 }
 
 #[test]
@@ -164,7 +163,7 @@ fn a_start_to_an_older_runner_is_lost_for_free_because_it_may_have_run() {
     world.deliver_late(NODES - 1);
     let [again, once] = [1, 2].map(|number| TaskId::from_u128(number << 64));
     assert!(matches!(world.runs_on(again)[..], [0 | 1]));
-    assert_eq!(world.core.db.get(again).map(|task| task.lost), Some(0));
+    assert_eq!(world.core.db().get(again).map(|task| task.lost), Some(0));
     assert_eq!(world.state_of(once), TaskState::Lost);
 }
 
@@ -173,7 +172,7 @@ fn cancel_frees_an_unconfirmed_start_and_reaches_a_running_attempt() {
     let mut world = SimulatedCluster::new();
     let ids = [world.one_runs(), world.start_over(0, Inbound::Stalled)];
     for id in ids {
-        world.core.cancel(world.now(), &id.to_string()).expect("it is running");
+        world.core.engine.cancel(world.now(), &id.to_string()).expect("it is running");
     }
     world.live(100, None);
     world.report(0);
@@ -191,7 +190,7 @@ fn the_attempts_of_a_restarted_daemon_are_resolved_without_the_fence() {
     world.machines[0].inbound = Inbound::Rejected;
     // A planned restart would make the fence this long.
     let node = world.machines[0].node.clone();
-    world.core.attempts.extend(&node, at(world.ms), Duration::from_secs(90));
+    world.core.engine.internals().attempts.extend(&node, at(world.ms), Duration::from_secs(90));
     world.members();
     world.live(2_000, None);
     assert!(matches!(world.runs_on(id)[..], [1 | 2]));
@@ -205,7 +204,7 @@ fn a_task_waits_for_its_only_node_and_starts_when_a_probe_passes() {
         world.members();
         let id = world.start_over(0, fault);
         world.live(10_000, None);
-        let why = world.core.why(world.now(), world.core.db.get(id).expect("accepted"), false);
+        let why = world.core.why(world.now(), world.core.db().get(id).expect("accepted"), false);
         assert!(why.reason.contains("n0 is quarantined"), "{why:?}");
         assert_eq!((why.state, world.starts), (TaskState::Queued, 1), "{fault:?}");
         world.machines[0].inbound = Inbound::Open;

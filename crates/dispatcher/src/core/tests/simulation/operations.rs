@@ -27,7 +27,7 @@ fn is_noop(task: &Task) -> bool {
 impl SimulatedCluster {
     /// As the leader has it, written down or not.
     pub(super) fn set_now(&self) -> Set {
-        let settings = self.core.db.settings();
+        let settings = self.core.db().settings();
         Set {
             drained: settings.drains().map(|(node, _)| node.clone()).collect(),
             paused: settings.paused().is_some(),
@@ -65,7 +65,7 @@ impl SimulatedCluster {
     pub(super) fn drain_at_work(&mut self, index: usize, choice: u8, deadline: u8) {
         self.unset();
         self.machines[index].inbound = Inbound::Open;
-        self.core.fleet.reached(&self.machines[index].node, true, at(self.ms));
+        self.core.engine.internals().fleet.reached(&self.machines[index].node, true, at(self.ms));
         self.submit(choice);
         let before = self.machines[index].processes.len();
         for _ in 0..2 {
@@ -91,7 +91,7 @@ impl SimulatedCluster {
 
     /// Attempts that were ended because their nodes were drained.
     pub(super) fn moved(&self) -> usize {
-        let attempts = self.core.db.iter().flat_map(|task| &task.attempts);
+        let attempts = self.core.db().iter().flat_map(|task| &task.attempts);
         let drained = |end: &AttemptEnd| format!("{end:?}").contains("drained");
         attempts.filter(|attempt| attempt.end.as_ref().is_some_and(drained)).count()
     }
@@ -105,12 +105,21 @@ impl SimulatedCluster {
     }
 
     pub(super) fn bounds(&self) -> Bounds {
-        Bounds { open: self.core.attempts.len(), on: self.open_on(|_| true), noops: self.open_on(is_noop) }
+        Bounds {
+            open: self.core.engine.attempts().len(),
+            on: self.open_on(|_| true),
+            noops: self.open_on(is_noop),
+        }
     }
 
     fn open_on(&self, counts: fn(&Task) -> bool) -> BTreeMap<NodeId, usize> {
         let mut on = BTreeMap::new();
-        let open = self.core.attempts.iter().filter(|(id, _)| self.core.db.get(id.task).is_some_and(counts));
+        let open = self
+            .core
+            .engine
+            .attempts()
+            .iter()
+            .filter(|(id, _)| self.core.db().get(id.task).is_some_and(counts));
         for (_, open) in open {
             *on.entry(open.node.clone()).or_default() += 1;
         }
@@ -120,7 +129,7 @@ impl SimulatedCluster {
     /// What was assigned since keeps to what is set.
     pub(super) fn check_assigned(&self, before: &Bounds) {
         let set = self.set_now();
-        let open = self.core.attempts.len();
+        let open = self.core.engine.attempts().len();
         assert!(!set.paused || open <= before.open, "something starts at {} ms, in a pause", self.ms);
         for (node, count) in self.open_on(|_| true) {
             let had = before.on.get(&node).copied().unwrap_or(0);
@@ -142,19 +151,19 @@ impl SimulatedCluster {
 
     /// What is counted by the way is what there is.
     pub(super) fn check_counts(&self) {
-        if let Some((running, _)) = self.core.fleet.of_kind("noop") {
+        if let Some((running, _)) = self.core.engine.fleet().of_kind("noop") {
             assert_eq!(running as usize, self.open_on(is_noop).values().sum::<usize>(), "at {} ms", self.ms);
-            let noop = self.core.db.iter().filter(|task| !task.state.is_final() && is_noop(task));
-            let waits = |task: &&Task| !matches!(task.state, TaskState::Running | TaskState::Cancelling);
+            let noop = self.core.db().iter().filter(|task| !task.state().is_final() && is_noop(task));
+            let waits = |task: &&Task| !matches!(task.state(), TaskState::Running | TaskState::Cancelling);
             assert_eq!(
-                self.core.db.used("noop").queued as usize,
+                self.core.db().used("noop").queued as usize,
                 noop.filter(waits).count(),
                 "at {} ms",
                 self.ms
             );
         }
-        for (node, runner) in self.core.fleet.iter() {
-            let open = self.core.attempts.iter().map(|(_, open)| open);
+        for (node, runner) in self.core.engine.fleet().iter() {
+            let open = self.core.engine.attempts().iter().map(|(_, open)| open);
             let here = open.filter(|open| open.node == *node && Some(open.incarnation) == runner.incarnation);
             assert_eq!(
                 runner.used,

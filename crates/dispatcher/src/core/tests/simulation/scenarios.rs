@@ -69,14 +69,14 @@ fn the_simulated_world_is_busy() {
     exceeds("finished tasks", 30, |world| world.done.len());
     exceeds("terms", 20, |world| world.epoch as usize);
     exceeds("lost attempts", 20, |world| {
-        let attempts = world.core.db.iter().flat_map(|task| &task.attempts);
+        let attempts = world.core.db().iter().flat_map(|task| &task.attempts);
         attempts.filter(|attempt| matches!(attempt.end, Some(AttemptEnd::Lost { .. }))).count()
     });
     exceeds("adoptions", 2, |world| world.adopted as usize);
     exceeds("extensions", 2, |world| world.extended as usize);
     exceeds("departures", 2, |world| world.parted.len());
     exceeds("attempts moved by a drain", 2, SimulatedCluster::moved);
-    exceeds("ticks", 200, |world| world.core.db.iter().filter(|task| task.spec.origin.is_some()).count());
+    exceeds("ticks", 200, |world| world.core.db().iter().filter(|task| task.spec.origin.is_some()).count());
     assert!(worlds.iter().all(|world| world.scheduled.len() == NAMES.len()));
 }
 
@@ -127,7 +127,7 @@ fn only_the_life_that_was_meant_or_the_fence_gives_an_attempt_free() {
             world.change_leader(9, 0);
         }
         let id = TaskId::from_u128(1 << 64);
-        let attempts = |world: &SimulatedCluster| world.core.db.get(id).expect("accepted").attempt_count;
+        let attempts = |world: &SimulatedCluster| world.core.db().get(id).expect("accepted").attempt_count;
         loop {
             for index in 0..NODES {
                 world.beat(index);
@@ -155,7 +155,7 @@ impl SimulatedCluster {
     }
 
     pub(super) fn attempts_of(&self, id: TaskId) -> Vec<(u32, NodeId, Incarnation)> {
-        let task = self.core.db.get(id).expect("accepted");
+        let task = self.core.db().get(id).expect("accepted");
         task.attempts
             .iter()
             .map(|attempt| (attempt.number, attempt.node.clone(), attempt.incarnation))
@@ -203,12 +203,12 @@ fn an_adopted_attempt_belongs_to_the_life_that_adopted_it() {
                 [(1, node.clone(), incarnation)],
                 "restart {restart}, leaders {leaders}"
             );
-            assert_eq!(world.core.fleet.get(&node).map(|runner| runner.used), Some(1));
+            assert_eq!(world.core.engine.fleet().get(&node).map(|runner| runner.used), Some(1));
         }
         world.finish_one(0, 1);
         world.report(0);
         world.commit_all();
-        assert_eq!(world.core.db.get(id).map(|task| task.state), Some(TaskState::Succeeded));
+        assert_eq!(world.core.db().get(id).map(|task| task.state()), Some(TaskState::Succeeded));
     }
 }
 
@@ -227,7 +227,7 @@ fn a_life_that_adopts_and_falls_silent_is_not_given_up_early() {
     world.send_beat(0);
     let (_, beat) = world.machines[0].beat.take().expect("it beats");
     // Taken in, and the answer never leaves.
-    assert!(world.core.heartbeat(world.now(), beat).is_some());
+    assert!(world.core.engine.heartbeat(world.now(), beat).is_some());
     world.crash(0);
     while world.attempts_of(id).len() == 1 {
         world.live(20, Some(0));
@@ -252,7 +252,7 @@ fn a_planned_restart_has_its_time_and_no_more() {
         if change_leader {
             world.change_leader(0, 0);
         }
-        assert!(world.core.db.meta().extended().next().is_some());
+        assert!(world.core.db().meta().extended().next().is_some());
         while world.attempts_of(id).len() == 1 {
             world.live(20, Some(0));
             assert!(world.ms < granted + 4 * (FENCE_MS + LEAVE_MS), "it is never given up");
@@ -261,7 +261,7 @@ fn a_planned_restart_has_its_time_and_no_more() {
         let least = FENCE_MS + LEAVE_MS + DRIFT_MS;
         assert!((least..least + FENCE_MS).contains(&waited), "{waited} ms, another leader: {change_leader}");
         world.live(40, None);
-        assert_eq!(world.core.db.meta().extended().next(), None, "forgotten once it is over");
-        assert_eq!(world.core.db.meta().usual(), Duration::from_millis(FENCE_MS));
+        assert_eq!(world.core.db().meta().extended().next(), None, "forgotten once it is over");
+        assert_eq!(world.core.db().meta().usual(), Duration::from_millis(FENCE_MS));
     }
 }

@@ -56,7 +56,7 @@ impl SimulatedCluster {
             let wall_ms = self.now().wall_ms;
             let pause = ScheduleOrder::Pause(name.clone());
             if self.core.schedule_order(self.now(), pause, &mut 1_000_000).is_ok() {
-                let until_ms = self.core.db.schedule(&name).map(|schedule| schedule.progress.until_ms);
+                let until_ms = self.core.db().schedule(&name).map(|schedule| schedule.progress.until_ms);
                 assert!(
                     until_ms >= Some(wall_ms / 1_000 * 1_000),
                     "{name} is decided until {until_ms:?} at {wall_ms}"
@@ -68,13 +68,13 @@ impl SimulatedCluster {
 
     pub(super) fn check_schedules(&self) {
         for name in &self.scheduled {
-            assert!(self.core.db.schedule(name).is_some(), "schedule {name} is lost");
+            assert!(self.core.db().schedule(name).is_some(), "schedule {name} is lost");
         }
         let mut running: BTreeMap<&str, Vec<AttemptId>> = BTreeMap::new();
         for attempt in
             self.machines.iter().flat_map(|machine| machine.processes.keys().chain(machine.orphans.keys()))
         {
-            let origin = self.core.db.get(attempt.task).and_then(|task| task.spec.origin.as_ref());
+            let origin = self.core.db().get(attempt.task).and_then(|task| task.spec.origin.as_ref());
             if let Some(origin) = origin.filter(|origin| !origin.triggered) {
                 running.entry(origin.schedule.as_str()).or_default().push(*attempt);
             }
@@ -88,7 +88,7 @@ impl SimulatedCluster {
     /// Between the schedule's beginning and its end every tick is one task, or was skipped for the sake of one.
     pub(super) fn check_ticks(&self) {
         for (name, overlap) in (0..NAMES.len()).map(named) {
-            let Some(schedule) = self.core.db.schedule(&name) else { continue };
+            let Some(schedule) = self.core.db().schedule(&name) else { continue };
             let first = schedule.created_ms / 1_000 + 1;
             let last = schedule.progress.until_ms / 1_000;
             let ticks: BTreeSet<u64> = (first..=last).collect();
@@ -96,7 +96,7 @@ impl SimulatedCluster {
                 task.spec.origin.as_ref().is_some_and(|origin| origin.schedule == name && !origin.triggered)
             };
             let mut made = BTreeSet::new();
-            for task in self.core.db.iter().filter(of_it) {
+            for task in self.core.db().iter().filter(of_it) {
                 let tick_ms = task.spec.origin.as_ref().map_or(0, |origin| origin.tick_ms);
                 assert_eq!(task.id(), tick_task(schedule.id, tick_ms));
                 assert!(made.insert(tick_ms / 1_000), "{tick_ms} came twice");

@@ -30,7 +30,7 @@ impl SimulatedCluster {
 
     /// Returns the reason and the remedy of `task why`.
     pub(super) fn explanation(&self, id: TaskId) -> String {
-        let why = self.core.why(self.now(), self.core.db.get(id).expect("accepted"), false);
+        let why = self.core.why(self.now(), self.core.db().get(id).expect("accepted"), false);
         format!("{}: {}", why.reason, why.remedy.unwrap_or_default())
     }
 
@@ -101,7 +101,7 @@ fn a_running_node_can_be_released_from_the_tolerant_attempts_that_it_has_no_reco
         let (mut world, tolerant, _) = SimulatedCluster::tolerant();
         let node = world.machines[0].node.clone();
         let release = |world: &mut SimulatedCluster| {
-            world.core.release_node(world.now(), &node).ok().map(|done| done.attempts)
+            world.core.engine.release_node(world.now(), &node).ok().map(|done| done.attempts)
         };
         world.crash(0);
         world.restart(0, boot);
@@ -124,14 +124,14 @@ fn a_cancellation_waits_for_the_node() {
     world.machines[0].cut = true;
     world.live(2 * FENCE_MS, Some(0));
     for _ in 0..2 {
-        world.core.cancel_task(world.now(), tolerant).expect("unfinished");
+        world.core.engine.cancel_task(world.now(), tolerant).expect("unfinished");
     }
     world.live(FENCE_MS, Some(0));
-    assert_eq!(world.core.db.state_of(tolerant), Some(TaskState::Cancelling));
+    assert_eq!(world.core.db().state_of(tolerant), Some(TaskState::Cancelling));
     world.machines[0].cut = false;
     world.beat(0);
     world.report(0);
-    assert_eq!(world.core.db.state_of(tolerant), Some(TaskState::Cancelled));
+    assert_eq!(world.core.db().state_of(tolerant), Some(TaskState::Cancelled));
 }
 
 #[test]
@@ -143,8 +143,8 @@ fn heartbeat_responses_announce_the_longest_tolerance_of_unfinished_tasks() {
     });
     world.lead_with(FENCE_MS);
     for (id, expected) in ids.into_iter().zip([Some(9_000), Some(5_000), None]) {
-        world.core.cancel_task(world.now(), id).expect("queued");
-        let reply = world.core.heartbeat(world.now(), world.machines[0].heartbeat());
+        world.core.engine.cancel_task(world.now(), id).expect("queued");
+        let reply = world.core.engine.heartbeat(world.now(), world.machines[0].heartbeat());
         assert_eq!(reply.expect("accepted").tolerance_ms, expected);
     }
 }
@@ -163,16 +163,17 @@ fn the_limit_rejects_new_definitions_and_shortens_the_tasks_of_stored_ones() {
     };
     core.schedule_order(now, add("stored"), &mut 1_000_000).expect("at the limit");
     for (max_ms, expected) in [(3_599_999, Some(3_599_999)), (0, None)] {
-        core.settings.disconnect_tolerance_max = Duration::from_millis(max_ms);
+        core.engine.internals().settings.disconnect_tolerance_max = Duration::from_millis(max_ms);
         let id = TaskId::from_u128(u128::from(max_ms + 1) << 64);
-        let submitted = core.submit(now, vec![(Submission { id, spec: spec.clone() }, None)], &mut 1_000_000);
+        let submitted =
+            core.engine.submit(now, vec![(Submission { id, spec: spec.clone() }, None)], &mut 1_000_000);
         let [Submitted::Refused(error)] = &submitted[..] else { panic!("{submitted:?}") };
         assert!(error.message.contains("tasks.disconnect_tolerance_max"), "{error:?}");
         assert_eq!(core.schedule_order(now, add("new"), &mut 1_000_000).err().as_ref(), Some(error));
 
         let trigger = ScheduleOrder::Trigger { name: "stored".parse().expect("valid"), task: id };
         core.schedule_order(now, trigger, &mut 1_000_000).expect("stored");
-        assert_eq!(core.db.get(id).expect("created").spec.rules().disconnect_tolerance_ms, expected);
-        core.cancel_task(now, id).expect("queued");
+        assert_eq!(core.db().get(id).expect("created").spec.rules().disconnect_tolerance_ms, expected);
+        core.engine.cancel_task(now, id).expect("queued");
     }
 }

@@ -125,7 +125,7 @@ fn in_a_full_log_tasks_wait_for_the_callbacks_of_earlier_failures() {
     let (mut leader, mut worker, mut cleaner) = site();
     (0..TASKS).for_each(|_| _ = leader.submit(with_callback()));
     leader.commit(usize::MAX);
-    let (budget, mut called) = (leader.core.db.required_bytes(), 0);
+    let (budget, mut called) = (leader.core.db().required_bytes(), 0);
     for round in 0..6 * TASKS {
         set_budget(&mut leader.core, budget);
         leader.pass(100);
@@ -134,7 +134,7 @@ fn in_a_full_log_tasks_wait_for_the_callbacks_of_earlier_failures() {
                 Some("t".repeat(4_000));
         }
         create_callbacks(&mut leader);
-        assert!(leader.core.db.required_bytes() < budget + 20_000, "round {round}");
+        assert!(leader.core.db().required_bytes() < budget + 20_000, "round {round}");
         cleaner.request.slots = u32::from(round > TASKS);
         for attempt in leader.starts(&mut cleaner) {
             cleaner.succeed(attempt, "1");

@@ -20,7 +20,7 @@ fn a_suspect_is_isolated_on_every_worker_and_under_every_leader() {
     leader.fail_over();
     let start = leader.sync(&mut Worker::new("next", 2)).starts.remove(0);
     assert_eq!((start.attempt.task, start.isolate), (suspect, Some(true)));
-    assert_eq!(leader.core.db.get(suspect).unwrap().lost, 0);
+    assert_eq!(leader.core.db().get(suspect).unwrap().lost, 0);
 }
 
 #[test]
@@ -39,8 +39,8 @@ fn snoozing_costs_nothing_and_outlasts_a_leader_change() {
         leader.pass(900);
         assert_eq!(leader.starts(&mut worker), []);
     }
-    let task = leader.core.db.get(id).unwrap();
-    assert_eq!((task.state, task.failed, task.failure_group()), (TaskState::Scheduled, 0, None));
+    let task = leader.core.db().get(id).unwrap();
+    assert_eq!((task.state(), task.failed, task.failure_group()), (TaskState::Scheduled, 0, None));
     assert!(leader.why(id).contains("snoozed"), "{}", leader.why(id));
 }
 
@@ -87,14 +87,14 @@ fn log_records_are_bounded_and_dropped_before_tracebacks() {
             let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
             let id = leader.submit(TaskSpec { on_lost: LostPolicy::Fail, ..task(&[]) });
             let attempt = leader.starts(&mut worker)[0];
-            let budget = leader.core.db.required_bytes() * 100 / used_percent;
+            let budget = leader.core.db().required_bytes() * 100 / used_percent;
             set_budget(&mut leader.core, budget);
             let end = worker.end(attempt, outcome);
             end.error.get_or_insert_default().traceback = Some("line 7".to_owned());
             end.log = Some(format!("{}last", "€".repeat(5_000)));
             leader.sync(&mut worker);
             leader.fail_over();
-            let error = leader.core.db.get(id).unwrap().view(true).error.unwrap();
+            let error = leader.core.db().get(id).unwrap().view(true).error.unwrap();
             assert_eq!(error.traceback.as_deref(), Some("line 7"));
             assert_eq!(
                 error.log.map(|log| log.len() <= 4_096 && log.ends_with("€last")),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use attempts::{Fence, WorkerId};
 use clock::Instant;
 use lifecycle::Progress;
 use proto::api::{ApiError, Submission, Submitted};
@@ -13,13 +14,11 @@ use proto::worker::{ResultAccess, Session, SyncRequest, SyncResponse, TaskResult
 use proto::{AttemptId, Incarnation, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_engine::testing::settings;
+use task_engine::{LogState, Now, Settings, WorkerSync};
 use task_store::Database;
 
-use crate::core::tests::bounds::settings;
-use crate::core::{Core, LogState, Settings, WorkerSync};
-use crate::effect::Now;
-use crate::fence::Fence;
-use crate::sessions::WorkerId;
+use crate::core::Core;
 use crate::storage::{Change, Live};
 
 pub(super) const KIND: &str = "shop.charge";
@@ -108,7 +107,7 @@ impl Leader {
         self.submitted += 1;
         // Descending, so that the order of IDs differs from the order of submission.
         let id = TaskId::from_u128((1_000_000 - self.submitted) << 64);
-        self.core.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000).remove(0)
+        self.core.engine.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000).remove(0)
     }
 
     pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
@@ -129,13 +128,13 @@ impl Leader {
             bodies: BTreeMap::new(),
             rejected: Default::default(),
         };
-        self.core.begin_sync(self.now(), sync, self.log_state)
+        self.core.engine.begin_sync(self.now(), sync, self.log_state)
     }
 
     /// Returns the response to the worker's open request, if it is due. The worker does not see it.
     pub(super) fn respond(&mut self, worker: &Worker) -> Option<SyncResponse> {
         self.core.dispatch(self.now());
-        self.core.due_syncs(self.now()).get(&worker.id.name)?;
+        self.core.engine.due_syncs(self.now()).get(&worker.id.name)?;
         Some(self.core.finish_sync(self.now(), &worker.id.name, self.log_state)?.response)
     }
 
@@ -169,9 +168,9 @@ impl Leader {
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.ms += 100;
-            self.core.set_wall(self.ms);
+            self.core.engine.set_wall(self.ms);
             self.core.tick(self.now());
-            self.core.maintain_fences(self.now());
+            self.core.engine.maintain_fences(self.now());
             self.core.dispatch(self.now());
             self.commit(usize::MAX);
         }
@@ -179,22 +178,22 @@ impl Leader {
 
     /// Replaces the leader by one that has read the committed changes.
     pub(super) fn fail_over(&mut self) {
-        let mut settings = self.core.settings.clone();
+        let mut settings = self.core.engine.settings().clone();
         settings.token.epoch.0 += 1;
         self.core =
             recover(settings, Database::replay(self.log.values().cloned()).expect("readable"), self.now());
     }
 
     pub(super) fn state(&self, id: TaskId) -> TaskState {
-        self.core.db.state_of(id).expect("known")
+        self.core.db().state_of(id).expect("known")
     }
 
     pub(super) fn why(&self, id: TaskId) -> String {
-        self.core.why(self.now(), self.core.db.get(id).expect("retained"), false).reason
+        self.core.why(self.now(), self.core.db().get(id).expect("retained"), false).reason
     }
 
     pub(super) fn result(&self, id: TaskId) -> TaskResult {
-        self.core.results([id], &ResultAccess::All).response.tasks.remove(0)
+        self.core.engine.results([id], &ResultAccess::All).response.tasks.remove(0)
     }
 }
 

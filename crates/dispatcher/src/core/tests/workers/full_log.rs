@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use attempts::attempt_id;
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
 use proto::config::{ConfigRevision, Workload};
@@ -9,11 +10,11 @@ use proto::job::{Job, JobStep};
 use proto::level::{self, Levels};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{RESULT_BYTES_MAX, TaskError, Unavailable, WorkerOutcome};
+use task_engine::Unmet;
 
 use super::fixture::{FENCE_MS, Leader, Worker, task};
-use crate::attempt::attempt_id;
+use crate::core::Configuration;
 use crate::core::tests::bounds::set_budget;
-use crate::core::{Configuration, Unmet};
 
 fn retried() -> TaskSpec {
     let mut spec = task(&[]);
@@ -46,8 +47,8 @@ fn each_further_kind_gets_a_part_of_the_remaining_reserve() {
                 id += 1;
                 let spec = TaskSpec { kind: kind.to_owned(), ..task(&[]) };
                 let tasks = vec![(Submission { id: TaskId::from_u128(id << 64), spec }, None)];
-                let mut room = budget.saturating_sub(leader.core.db.required_bytes());
-                let response = leader.core.submit(leader.now(), tasks, &mut room);
+                let mut room = budget.saturating_sub(leader.core.db().required_bytes());
+                let response = leader.core.engine.submit(leader.now(), tasks, &mut room);
                 leader.commit(usize::MAX);
                 matches!(response[0], Submitted::Accepted { .. })
             };
@@ -72,7 +73,7 @@ fn a_tight_log_trims_retrying_tasks_but_still_accepts_a_late_success() {
         set_budget(&mut leader.core, budget);
         leader.commit(usize::MAX);
         leader.fail_over();
-        let task = leader.core.db.get(id).unwrap();
+        let task = leader.core.db().get(id).unwrap();
         assert_eq!(Vec::from_iter(task.attempts.iter().map(|it| it.number)), attempts);
         assert_eq!(
             (task.returned.as_ref().unwrap().bytes(), task.failed, task.was_retried()),
@@ -90,13 +91,13 @@ fn retries_hold_back_only_the_first_attempts_of_their_own_account() {
     let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
     let ids = [(); 1_000].map(|()| leader.submit(retried()));
     leader.commit(usize::MAX);
-    let budget = leader.core.db.required_bytes();
+    let budget = leader.core.db().required_bytes();
     set_budget(&mut leader.core, budget);
     for _ in 0..20 {
         fail_all(&mut leader, &mut worker);
         set_budget(&mut leader.core, budget);
     }
-    assert!(leader.core.db.required_bytes() < budget + budget / 8);
+    assert!(leader.core.db().required_bytes() < budget + budget / 8);
     assert!(leader.why(ids[999]).contains("fewer similar tasks are retrying"), "{}", leader.why(ids[999]));
     let other = leader.submit(TaskSpec { owner: Some("user:ada".into()), ..task(&[]) });
     assert_eq!(leader.starts(&mut worker), [attempt_id(other, 1)]);
@@ -119,12 +120,12 @@ fn groups_finish_even_if_their_first_members_fill_the_log() {
             worker.succeed(start.attempt, &"x".repeat(if start.inputs.is_empty() { 30_000 } else { 1 }));
         }
         leader.pass(100);
-        assert!(leader.core.db.required_bytes() < (4 << 20) + (512 << 10));
+        assert!(leader.core.db().required_bytes() < (4 << 20) + (512 << 10));
     }
     assert!(consumers.iter().all(|id| leader.state(*id) == TaskState::Succeeded));
-    leader.core.cancel_task(leader.now(), idle).unwrap();
+    leader.core.engine.cancel_task(leader.now(), idle).unwrap();
     leader.commit(usize::MAX);
-    assert_eq!((leader.core.db.required_bytes(), leader.core.db.total_balance()), Default::default());
+    assert_eq!((leader.core.db().required_bytes(), leader.core.db().total_balance()), Default::default());
 }
 
 #[test]
@@ -150,18 +151,18 @@ fn the_results_of_runs_reach_consumers_that_start_late() {
             worker.request.kinds.push("late".to_owned());
         }
         set_budget(&mut leader.core, BUDGET);
-        leader.core.advance_runs(leader.now(), &mut 0);
+        leader.core.run_controllers(leader.now(), &mut 0);
         for start in leader.sync(&mut worker).starts {
             assert!(start.inputs.iter().all(|input| input.result.is_some()), "an input was lost");
             worker.succeed(start.attempt, &"1".repeat(if start.kind == "late" { 1 } else { 30_000 }));
         }
         leader.pass(100);
-        assert!(leader.core.db.required_bytes() < BUDGET + BUDGET / 8);
+        assert!(leader.core.db().required_bytes() < BUDGET + BUDGET / 8);
         if consumers.iter().all(|id| leader.state(*id) == TaskState::Succeeded) {
             return;
         }
     }
-    panic!("unfinished: {:?}", leader.core.db.counts());
+    panic!("unfinished: {:?}", leader.core.db().counts());
 }
 
 #[test]
@@ -175,14 +176,17 @@ fn expected_results_are_stored_although_their_space_was_taken_and_block_only_the
     }
     set_budget(&mut leader.core, 4 << 20);
     assert_eq!(leader.sync(&mut worker).acknowledged.len(), 24);
-    assert_eq!([task(&[]), idle(&[])].map(|spec| leader.core.fits_allowance(&spec, 1_000)), [false, true]);
+    assert_eq!(
+        [task(&[]), idle(&[])].map(|spec| leader.core.engine.fits_allowance(&spec, 1_000)),
+        [false, true]
+    );
 }
 
 #[test]
 fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 16));
     let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
-    leader.core.settings.levels = tokio::sync::watch::channel(levels).1;
+    leader.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
     // The first result makes the leader expect small ones.
     let small = leader.submit(task(&[]));
     leader.submit(TaskSpec { kind: "idle".to_owned(), ..task(&[small]) });
@@ -228,7 +232,7 @@ fn a_lost_result_is_reported_and_only_an_explicit_retry_repeats_its_task() {
     worker.succeed(attempt_id(producer, 2), "again");
     let starts = leader.sync(&mut worker).starts;
     assert_eq!(Vec::from_iter(starts.iter().map(|it| it.inputs[0].result.as_deref())), [Some("again"); 2]);
-    assert_eq!(leader.core.lost_results(), None);
+    assert_eq!(leader.core.engine.lost_results(), None);
 }
 
 #[test]
@@ -236,17 +240,17 @@ fn a_cancelled_backlog_leaves_a_gap_only_if_the_archive_is_unavailable() {
     for is_available in [true, false] {
         let mut leader = Leader::with(|it| it.archive_backlog_bytes = Some(10_000));
         let ids = [(); 200].map(|()| leader.submit(task(&[])));
-        ids.iter().for_each(|id| leader.core.cancel_task(leader.now(), *id).unwrap());
+        ids.iter().for_each(|id| leader.core.engine.cancel_task(leader.now(), *id).unwrap());
         leader.commit(usize::MAX);
         set_budget(&mut leader.core, 40_000);
         leader.pass(5_000);
         if is_available {
             let batch = leader.core.archive_batch().unwrap().unwrap().response;
             assert_eq!((batch.tasks.len(), batch.gap), (200, None));
-            leader.core.batch_archived(leader.now(), batch.id);
+            leader.core.engine.batch_archived(leader.now(), batch.id);
         }
         leader.pass(6_000);
-        assert!(leader.core.db.finished_bytes() <= 30_000);
-        assert_eq!(leader.core.archive_backlog().unwrap().gap.is_none(), is_available);
+        assert!(leader.core.db().finished_bytes() <= 30_000);
+        assert_eq!(leader.core.engine.archive_backlog().unwrap().gap.is_none(), is_available);
     }
 }

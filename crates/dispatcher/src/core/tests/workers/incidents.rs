@@ -7,9 +7,10 @@ use proto::failures::GroupAction;
 use proto::operate::{OperateOrder, Quota, Said};
 use proto::task::TaskState;
 use proto::worker::{TaskError, WorkerOutcome};
+use task_engine::Unmet;
 
 use super::fixture::{KIND, Leader, Worker, task};
-use crate::core::{Bulk, Unmet};
+use crate::core::Bulk;
 
 const BACKOFF_MS: u64 = 100_000;
 
@@ -44,13 +45,13 @@ impl Leader {
     }
 
     fn groups(&self) -> Vec<String> {
-        let groups = self.core.db.failures(None).groups;
+        let groups = self.core.db().failures(None).groups;
         groups.iter().map(|group| format!("{} {}+{}", group.error, group.retrying, group.failed)).collect()
     }
 
     /// Applies an action to the largest group, or only counts if `counted` is `None`.
     fn act(&mut self, action: GroupAction, counted: Option<&BulkDone>) -> BulkDone {
-        let id = self.core.db.failures(None).groups.remove(0).id.unwrap();
+        let id = self.core.db().failures(None).groups.remove(0).id.unwrap();
         let (mut order, scope) = action.request(id.parse().unwrap(), None);
         (order.expect, order.as_of_ms) = counted.map(|done| (done.matched, done.as_of_ms)).unzip();
         let mut bulk = Bulk::for_group(&self.core, self.now(), order, scope).unwrap();
@@ -101,7 +102,7 @@ fn rates_cover_one_minute_and_the_age_includes_retries() {
         [kind.succeeded_per_minute, kind.failed_per_minute, kind.oldest_ms].map(Option::unwrap)
     };
     assert_eq!(figures(&leader), [1, 2, 200]);
-    leader.core.cancel(leader.now(), &oldest.to_string()).unwrap();
+    leader.core.engine.cancel(leader.now(), &oldest.to_string()).unwrap();
     leader.pass(60_000);
     assert_eq!(figures(&leader), [0, 0, 60_100]);
 }
@@ -120,7 +121,7 @@ fn actions_change_only_the_counted_tasks_of_their_group() {
     let late = leader.failing(&mut worker, 5, "order 5 timed out");
     assert_eq!(leader.act(GroupAction::Retry, Some(&to_retry)).done, 2);
     leader.fail_all(&mut worker, "order 6 timed out");
-    let attempts = [retrying, failed, other, late].map(|id| leader.core.db.get(id).unwrap().attempt_count);
+    let attempts = [retrying, failed, other, late].map(|id| leader.core.db().get(id).unwrap().attempt_count);
     assert_eq!(attempts, [2, 2, 1, 1]);
     assert_eq!(leader.act(GroupAction::Retry, Some(&to_retry)).done, 0, "a repeated request");
 
@@ -141,8 +142,8 @@ fn cancelling_a_busy_group_includes_tasks_that_failed_again_and_reports_the_rest
     leader.failing(&mut worker, 50, "another error");
     // The record drops the attempts that preceded the count.
     for _ in 0..10 {
-        let ids: Vec<_> = leader.core.db.iter().map(task_store::Task::id).collect();
-        ids.into_iter().for_each(|id| leader.core.end_backoff(leader.now(), id));
+        let ids: Vec<_> = leader.core.db().iter().map(task_store::Task::id).collect();
+        ids.into_iter().for_each(|id| leader.core.engine.end_backoff(leader.now(), id));
         leader.fail_all(&mut worker, "down");
     }
     let done = leader.act(GroupAction::Cancel, Some(&counted));
@@ -158,7 +159,7 @@ fn a_manual_retry_resets_the_age() {
     leader.core.retry(now, &id.to_string()).unwrap();
     leader.commit(usize::MAX);
     leader.fail_over();
-    assert_eq!(leader.core.db.oldest_queued_ms(KIND), Some(now.wall_ms));
+    assert_eq!(leader.core.db().oldest_queued_ms(KIND), Some(now.wall_ms));
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn retries_find_dependents_that_precede_a_restored_task() {
             let mut task = task_store::Task::new(id, task(after), None, 1).into_retried(Vec::new(), 1);
             task.finish(TaskState::Cancelled, now.wall_ms);
             task.note = Some("a dependency failed".into());
-            leader.core.db.insert(task);
+            leader.core.engine.internals().db.insert(task);
         }
         if is_bulk {
             let (action, filter) = (BulkAction::Retry, ListFilter::default());
@@ -192,7 +193,7 @@ fn a_retry_with_history_defers_retained_dependents_of_archived_tasks() {
         let mut task = task_store::Task::new(id, task(&[after]), None, 1);
         task.finish(TaskState::Cancelled, now.wall_ms);
         task.note = Some("a dependency failed".into());
-        leader.core.db.insert(task);
+        leader.core.engine.internals().db.insert(task);
     }
     let filter = ListFilter { history: true, ..ListFilter::default() };
     let order = BulkOrder { action: BulkAction::Retry, filter, expect: Some(2), owner: None, as_of_ms: None };

@@ -7,13 +7,13 @@ mod full_log;
 mod incidents;
 mod results;
 
+use attempts::attempt_id;
 use proto::api::{ApiErrorKind, Submitted};
 use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::{TaskError, WorkerOutcome, WorkerState};
+use task_engine::LogState;
 
 use self::fixture::{FENCE_MS, KIND, Leader, Worker, task};
-use crate::attempt::attempt_id;
-use crate::core::LogState;
 use crate::core::tests::ledger::{ledger, promise};
 
 #[test]
@@ -68,7 +68,7 @@ fn a_request_cannot_be_postponed_with_a_backlog_or_a_dependent() {
         let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 4));
         let id = leader.submit(task(&[]));
         leader.sync(&mut worker);
-        assert!(!leader.core.can_postpone(&worker.request), "a request without ends");
+        assert!(!leader.core.engine.can_postpone(&worker.request), "a request without ends");
         worker.succeed(attempt_id(id, 1), "1");
         for _ in 0..queued {
             leader.submit(task(&[]));
@@ -76,7 +76,7 @@ fn a_request_cannot_be_postponed_with_a_backlog_or_a_dependent() {
         if has_dependent {
             leader.submit(task(&[id]));
         }
-        assert_eq!(leader.core.can_postpone(&worker.request), expected, "{queued}, {has_dependent}");
+        assert_eq!(leader.core.engine.can_postpone(&worker.request), expected, "{queued}, {has_dependent}");
     }
 }
 
@@ -91,9 +91,9 @@ fn only_a_worker_with_an_open_request_is_assigned_attempts() {
     // The worker disconnects before its response is built, which costs the task neither a retry nor a fence.
     leader.send(&mut worker).expect("accepted");
     leader.core.dispatch(leader.now());
-    leader.core.abandon_sync(leader.now(), &worker.id.name);
+    leader.core.engine.abandon_sync(leader.now(), &worker.id.name);
     assert_eq!(leader.starts(&mut Worker::new("next", 1)), [attempt_id(id, 2)]);
-    assert_eq!(leader.core.db.get(id).map(|task| task.lost), Some(0));
+    assert_eq!(leader.core.db().get(id).map(|task| task.lost), Some(0));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_worker_that_returns_in_time_keeps_its_attempt() {
     leader.sync(&mut worker);
     leader.pass(FENCE_MS - 2_000);
     leader.send(&mut worker).expect("accepted");
-    assert!(leader.core.is_withdrawing(&worker.id.name), "the response must wait for the commit");
+    assert!(leader.core.engine.is_withdrawing(&worker.id.name), "the response must wait for the commit");
     leader.commit(usize::MAX);
     leader.fail_over();
     leader.pass(FENCE_MS - 2_000);
@@ -158,7 +158,7 @@ fn a_worker_that_returns_in_time_keeps_its_attempt() {
     spec.on_lost = LostPolicy::RequeueNow;
     let eager = leader.submit(spec);
     leader.sync(&mut Worker::new("eager", 1));
-    leader.core.members(leader.now(), &[]);
+    leader.core.engine.members(leader.now(), &[]);
     leader.pass(4_000);
     assert_eq!(leader.state(eager), TaskState::Running);
     leader.pass(2_000);
@@ -171,7 +171,7 @@ fn a_delayed_request_does_not_free_an_attempt() {
     let mut delayed = worker.clone();
     let id = leader.submit(task(&[]));
     leader.sync(&mut worker);
-    leader.core.cancel_task(leader.now(), id).expect("running");
+    leader.core.engine.cancel_task(leader.now(), id).expect("running");
     leader.commit(usize::MAX);
     leader.fail_over();
     assert_eq!(leader.sync(&mut delayed).cancel, [attempt_id(id, 1)]);
@@ -219,9 +219,9 @@ fn leaving_requeues_without_using_up_retries() {
     let starts = leader.sync(&mut Worker::new("next", 2)).starts;
     let start = starts.iter().find(|start| start.attempt.task == held).expect("started");
     assert_eq!((starts.len(), start.checkpoint.as_deref()), (2, Some("row 7")));
-    assert!(leader.core.db.iter().all(|task| (task.failed, task.lost) == (0, 0)));
+    assert!(leader.core.db().iter().all(|task| (task.failed, task.lost) == (0, 0)));
     leader.pass(2 * FENCE_MS);
-    assert_eq!(leader.core.sessions.iter().count(), 0);
+    assert_eq!(leader.core.engine.sessions().iter().count(), 0);
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn a_stalled_log_renews_leases_and_nothing_else() {
     }
     leader.log_state = LogState::Writable;
     assert_eq!(leader.starts(&mut worker), [attempt_id(queued, 1)]);
-    assert_eq!(leader.core.db.get(attempt.task).map(|task| task.attempt_count), Some(1));
+    assert_eq!(leader.core.db().get(attempt.task).map(|task| task.attempt_count), Some(1));
 }
 
 #[test]

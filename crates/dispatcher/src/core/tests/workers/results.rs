@@ -1,12 +1,12 @@
 //! Results: their storage, their retention, and their way to dependents.
 
+use attempts::attempt_id;
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{
     JOIN_PREFIX, RESULT_BYTES_MAX, ResultAccess, TaskError, TaskResult, Unavailable, WorkerOutcome,
 };
 
 use super::fixture::{FENCE_MS, Leader, Worker, task};
-use crate::attempt::attempt_id;
 
 fn texts(inputs: &[TaskResult]) -> Vec<Option<&str>> {
     inputs.iter().map(|input| input.result.as_deref()).collect()
@@ -26,7 +26,7 @@ fn the_first_success_wins_even_if_it_is_late() {
     leader.sync(&mut next);
     leader.fail_over();
     assert_eq!(leader.result(id).result.as_deref(), Some("first"));
-    let foreign = leader.core.results([id], &ResultAccess::Owner("user:ada".into())).response.tasks;
+    let foreign = leader.core.engine.results([id], &ResultAccess::Owner("user:ada".into())).response.tasks;
     assert_eq!((&foreign[0].result, foreign[0].unavailable), (&None, Some(Unavailable::Forbidden)));
 }
 
@@ -65,7 +65,7 @@ fn inputs_outlive_retention_and_a_leader_change() {
     worker.succeed(attempt_id(last, 1), "done");
     leader.sync(&mut worker);
     leader.pass(1_000);
-    assert_eq!(leader.core.db.iter().count(), 0);
+    assert_eq!(leader.core.db().iter().count(), 0);
     assert_eq!(leader.result(last).unavailable, Some(Unavailable::Expired));
 }
 
@@ -96,7 +96,7 @@ fn no_prefix_of_a_turn_starts_a_dependent_without_its_input() {
 fn results_are_bounded_by_bytes_and_spare_other_tasks() {
     let mut leader = Leader::with(|it| (it.retention.count, it.retention.bytes) = (2, 50_000));
     let plain = leader.submit(TaskSpec::new("noop", Vec::new()));
-    leader.core.cancel_task(leader.now(), plain).expect("queued");
+    leader.core.engine.cancel_task(leader.now(), plain).expect("queued");
     leader.pass(100);
     let mut worker = Worker::new("w", 100);
     for _ in 0..100 {
@@ -107,8 +107,8 @@ fn results_are_bounded_by_bytes_and_spare_other_tasks() {
     }
     leader.sync(&mut worker);
     leader.pass(5_000);
-    assert!((30..50).contains(&leader.core.db.iter().count()), "{}", leader.core.db.iter().count());
-    assert!(leader.core.db.get(plain).is_some());
+    assert!((30..50).contains(&leader.core.db().iter().count()), "{}", leader.core.db().iter().count());
+    assert!(leader.core.db().get(plain).is_some());
     assert_eq!(leader.core.workers(leader.now(), false).oldest_result_ms, Some(5_000));
 }
 

@@ -1,0 +1,294 @@
+//! The open attempts of the term: those that may run or are about to.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use clock::Instant;
+use foldhash::fast::RandomState;
+use proto::progress::Checkpoint;
+use proto::{AttemptId, Incarnation, NodeId, TaskId};
+
+use crate::attempt::{Open, Sent, attempt_id};
+use crate::checkpoints::Checkpoints;
+use crate::fence::Fence;
+
+/// The unfinished attempts of one incarnation, in the order of their tolerances, so that a tick examines only those that are due.
+#[derive(Debug, Default)]
+pub struct Held(BTreeSet<(Duration, AttemptId)>);
+
+impl Held {
+    /// Returns the attempts.
+    pub fn iter(&self) -> impl Iterator<Item = AttemptId> {
+        self.0.iter().map(|(_, attempt)| *attempt)
+    }
+
+    /// Returns the attempts whose tolerance has expired when `elapsed` has passed since their fence.
+    pub fn expired(&self, elapsed: Duration) -> impl Iterator<Item = AttemptId> {
+        self.0.iter().take_while(move |(tolerance, _)| *tolerance <= elapsed).map(|(_, attempt)| *attempt)
+    }
+
+    /// Returns the shortest tolerance that is longer than `elapsed`.
+    fn tolerance_after(&self, elapsed: Duration) -> Option<Duration> {
+        let from = (elapsed.saturating_add(Duration::from_nanos(1)), attempt_id(TaskId::from_u128(0), 0));
+        self.0.range(from..).next().map(|(tolerance, _)| *tolerance)
+    }
+}
+
+/// All unfinished attempts with their checkpoints, and the times at which attempts on silent runners are certainly over.
+#[derive(Debug)]
+pub struct Attempts {
+    /// No decision may depend on the order of this map, which differs between processes.
+    open: HashMap<AttemptId, Open, RandomState>,
+    /// Unfinished attempts by node and incarnation, which is one run of the node's daemon. No set is empty.
+    on: BTreeMap<(NodeId, Incarnation), Held>,
+    fence: Fence,
+    checkpoints: Checkpoints,
+}
+
+impl Attempts {
+    /// Creates an empty index.
+    pub fn new(fence: Fence) -> Self {
+        Self { open: HashMap::default(), on: BTreeMap::new(), fence, checkpoints: Checkpoints::default() }
+    }
+
+    /// Returns the number of open attempts.
+    #[expect(clippy::len_without_is_empty, reason = "only the count is needed")]
+    pub fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Returns an attempt, if it is open.
+    #[inline]
+    pub fn get(&self, attempt: AttemptId) -> Option<&Open> {
+        self.open.get(&attempt)
+    }
+
+    /// Returns all unfinished attempts, sorted by ID.
+    pub fn iter(&self) -> impl Iterator<Item = (AttemptId, &Open)> {
+        let mut all: Vec<_> = self.open.iter().map(|(attempt, open)| (*attempt, open)).collect();
+        all.sort_unstable_by_key(|(attempt, _)| *attempt);
+        all.into_iter()
+    }
+
+    /// Returns the unfinished attempts on one incarnation of a node, which is one run of its daemon.
+    pub fn on(&self, node: &NodeId, incarnation: Incarnation) -> Vec<AttemptId> {
+        self.on.get(&(node.clone(), incarnation)).into_iter().flat_map(Held::iter).collect()
+    }
+
+    /// Returns true if an incarnation has unfinished attempts.
+    pub fn has_any(&self, node: &NodeId, incarnation: Incarnation) -> bool {
+        self.on.contains_key(&(node.clone(), incarnation))
+    }
+
+    /// Returns the shortest tolerance of an incarnation's attempts that is longer than `elapsed`.
+    pub fn tolerance_after(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+        elapsed: Duration,
+    ) -> Option<Duration> {
+        self.on.get(&(node.clone(), incarnation))?.tolerance_after(elapsed)
+    }
+
+    /// Returns the unfinished attempts on a node, including those that earlier runs of its daemon started.
+    pub fn on_node(&self, node: &NodeId) -> impl Iterator<Item = AttemptId> {
+        self.on.range(incarnations(node)).flat_map(|(_, attempts)| attempts.iter())
+    }
+
+    /// Returns true if these attempts of one incarnation are on a worker.
+    pub fn are_on_worker(&self, attempts: &Held) -> bool {
+        attempts.iter().next().and_then(|attempt| self.get(attempt)).is_some_and(|open| open.is_on_worker)
+    }
+
+    /// Returns the unfinished attempts, grouped by node and incarnation, which is one run of the node's daemon.
+    pub fn by_incarnation(&self) -> impl Iterator<Item = (&NodeId, Incarnation, &Held)> {
+        self.on.iter().map(|((node, incarnation), attempts)| (node, *incarnation, attempts))
+    }
+
+    /// Returns the number of slots that an incarnation's attempts occupy.
+    pub fn slots_on(&self, node: &NodeId, incarnation: Incarnation) -> u32 {
+        let attempts = self.on.get(&(node.clone(), incarnation)).into_iter().flat_map(Held::iter);
+        let slots = attempts.filter_map(|attempt| self.get(attempt)).map(|open| open.slots);
+        slots.fold(0, u32::saturating_add)
+    }
+
+    /// Adds a new or recovered attempt.
+    pub fn insert(&mut self, attempt: AttemptId, open: Open) {
+        self.on.entry((open.node.clone(), open.incarnation)).or_default().0.insert((open.tolerance, attempt));
+        self.open.insert(attempt, open);
+    }
+
+    /// Removes a finished attempt.
+    pub fn remove(&mut self, attempt: AttemptId) -> Option<Open> {
+        let open = self.open.remove(&attempt)?;
+        self.leave((open.tolerance, attempt), &open.node, open.incarnation);
+        Some(open)
+    }
+
+    fn leave(&mut self, entry: (Duration, AttemptId), node: &NodeId, incarnation: Incarnation) {
+        let key = (node.clone(), incarnation);
+        if let Some(attempts) = self.on.get_mut(&key) {
+            attempts.0.remove(&entry);
+            if attempts.0.is_empty() {
+                self.on.remove(&key);
+            }
+        }
+    }
+
+    /// Assigns an unfinished attempt to the restarted daemon that continues with it. `incarnation` represents this daemon, `ended`
+    /// for its predecessors. Returns the number of slots that the attempt occupies, or none if no predecessor ran the attempt.
+    pub fn adopt(
+        &mut self,
+        attempt: AttemptId,
+        node: &NodeId,
+        incarnation: Incarnation,
+        ended: &[Incarnation],
+    ) -> Option<u32> {
+        let open = self.open.get_mut(&attempt).filter(|open| {
+            open.node == *node
+                && open.incarnation != incarnation
+                && ended.contains(&open.incarnation)
+                && open.sent != Sent::Unsent
+        })?;
+        let (from, slots) = (std::mem::replace(&mut open.incarnation, incarnation), open.slots);
+        (open.sent, open.missing) = (Sent::Accepted, 0);
+        let entry = (open.tolerance, attempt);
+        self.leave(entry, node, from);
+        self.on.entry((node.clone(), incarnation)).or_default().0.insert(entry);
+        self.fence.inherit(node, from, incarnation);
+        Some(slots)
+    }
+
+    /// Sets how far the leader has come with sending the attempt.
+    #[inline]
+    pub fn set_sent(&mut self, attempt: AttemptId, sent: Sent) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.sent = sent;
+        }
+    }
+
+    /// Handles a runner's report that the attempt runs.
+    #[inline]
+    pub fn runs(&mut self, attempt: AttemptId) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            (open.sent, open.missing) = (Sent::Accepted, 0);
+        }
+    }
+
+    /// Counts a heartbeat that did not list the attempt. Returns how many such heartbeats have come in a row.
+    pub fn missed(&mut self, attempt: AttemptId) -> u8 {
+        let open = self.open.get_mut(&attempt);
+        let Some(open) = open.filter(|open| matches!(open.sent, Sent::Accepted | Sent::Unsure)) else {
+            return 0;
+        };
+        open.missing = open.missing.saturating_add(1);
+        open.missing
+    }
+
+    /// Sets the description of the attempt's processes that its node has no permission to terminate.
+    pub fn set_left(&mut self, attempt: AttemptId, left: Option<Box<str>>) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.left = left;
+        }
+    }
+
+    /// Sets when the leader itself terminates the attempt because of its run timeout; none clears this.
+    pub fn set_overdue_at(&mut self, attempt: AttemptId, at: Option<Instant>) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.overdue_at = at;
+        }
+    }
+
+    /// Sets the delay that replaces the backoff if the attempt's task is retried.
+    #[inline]
+    pub fn set_retry_after(&mut self, attempt: AttemptId, ms: Option<u64>) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.retry_after_ms = ms;
+        }
+    }
+
+    /// Marks the attempt as having exceeded its run timeout.
+    pub fn set_overdue(&mut self, attempt: AttemptId) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.overdue = true;
+        }
+    }
+
+    /// Marks the attempt as no longer needed by its task. Returns false if the attempt has already ended.
+    pub fn set_ending(&mut self, attempt: AttemptId) -> bool {
+        self.open.get_mut(&attempt).map(|open| open.ending = true).is_some()
+    }
+
+    /// Marks the attempt as being terminated so that its task runs on another node.
+    pub fn set_evicted(&mut self, attempt: AttemptId) {
+        if let Some(open) = self.open.get_mut(&attempt) {
+            open.evicted = true;
+        }
+    }
+
+    /// Returns the time until which a node may continue without contact with the leader because of a planned restart. None if no
+    /// restart is planned.
+    pub fn extended_until(&self, node: &NodeId) -> Option<Instant> {
+        self.fence.extended_until(node)
+    }
+
+    /// Records that a heartbeat of this incarnation is acknowledged now, which renews its right to run attempts.
+    pub fn acknowledged(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant) {
+        self.fence.acknowledged(node, incarnation, now);
+    }
+
+    /// Lets a node continue for longer without contact with the leader, because it is about to be restarted. `received` is the time
+    /// at which its heartbeat arrived.
+    pub fn extend(&mut self, node: &NodeId, received: Instant, right: Duration) {
+        self.fence.extend(node, received, right);
+    }
+
+    /// Returns the fence, for queries.
+    #[inline]
+    pub const fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// Returns the fence, to record revocations and confirmed deadlines.
+    pub const fn fence_mut(&mut self) -> &mut Fence {
+        &mut self.fence
+    }
+
+    /// Ends the longer times without contact with the leader that have passed, and returns their nodes.
+    pub fn expire_extensions(&mut self, now: Instant) -> Vec<NodeId> {
+        self.fence.expire_extensions(now)
+    }
+
+    /// Removes when heartbeats were last acknowledged, for incarnations that can run nothing any more. Those for which `keep` is true
+    /// are still retained.
+    pub fn prune_responses(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
+        let on = &self.on;
+        self.fence.retain(now, |node, incarnation| {
+            on.contains_key(&(node.clone(), incarnation)) || keep(node, incarnation)
+        });
+        self.fence.retain_ended_extensions(|node| on.range(incarnations(node)).next().is_some());
+    }
+
+    /// Stores the newest checkpoint of an attempt, to be written to the log later.
+    pub fn note_checkpoint(&mut self, now: Instant, attempt: AttemptId, checkpoint: Checkpoint) {
+        self.checkpoints.note(now, attempt, checkpoint);
+    }
+
+    /// Returns the next checkpoint whose time to be written has come, and treats it as written.
+    pub fn next_checkpoint(&mut self, now: Instant) -> Option<(AttemptId, Checkpoint)> {
+        self.checkpoints.take_due(now)
+    }
+
+    /// Removes the checkpoint of an ended attempt. Returns it if it has not been written to the log yet.
+    #[inline]
+    pub fn last_checkpoint(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
+        self.checkpoints.close(attempt)
+    }
+}
+
+/// Returns the keys of all incarnations of a node.
+fn incarnations(node: &NodeId) -> RangeInclusive<(NodeId, Incarnation)> {
+    let key = |bits| (node.clone(), Incarnation::from_u128(bits));
+    key(0)..=key(u128::MAX)
+}

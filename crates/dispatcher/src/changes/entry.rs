@@ -1,0 +1,90 @@
+//! Compact news, and the merging of those that are alike.
+
+use std::collections::BTreeMap;
+
+use proto::schedule::ScheduleName;
+use proto::{NodeId, TaskId};
+use task_store::Moved;
+
+/// Number of tasks that may make the same move at once and still be named one by one.
+pub(super) const ALONE_MAX: u32 = 10;
+
+/// Greatest age of a change that takes up another, in milliseconds.
+const TAKES_UP_MS: u64 = 60_000;
+
+/// Something that has happened, and when.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    /// Unix time in milliseconds.
+    pub(crate) at_ms: u64,
+    pub(crate) news: FeedEvent,
+}
+
+impl Entry {
+    /// Adds similar tasks that made the same move a little later. Returns false if the other entry is not like this one.
+    pub(super) fn take_up(&mut self, other: &Self) -> bool {
+        let (FeedEvent::Moved(all), FeedEvent::Moved(more)) = (&mut self.news, &other.news) else {
+            return false;
+        };
+        let alike = all.merge_key() == more.merge_key();
+        let soon = other.at_ms.saturating_sub(self.at_ms) < TAKES_UP_MS;
+        let takes_up = alike && soon && all.count > 1 && more.count > 1;
+        if takes_up {
+            all.merge(more);
+        }
+        takes_up
+    }
+}
+
+/// An entry of the feed of changes. Its names and reasons are looked up when a client reads it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FeedEvent {
+    /// The node that keeps this feed has begun to lead.
+    Leads,
+    /// Tasks are in another state.
+    Moved(Moved),
+    /// A run of the schedule failed.
+    ScheduleFailed(ScheduleName, TaskId),
+    /// Something happened to a node. The text goes on after the node's name.
+    Node(NodeId, &'static str, String),
+    /// An operator has paused or resumed the cluster.
+    Cluster(String),
+    /// A virtual IP has moved.
+    Vip(NodeId, String),
+}
+
+/// Merges moves of many similar tasks into one entry each, at the place of the first one. Each entry comes with the number of its
+/// turn.
+pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
+    let key = |entry: &Entry| match &entry.news {
+        FeedEvent::Moved(moved) => Some(moved.merge_key()),
+        _ => None,
+    };
+    if entries.len() <= ALONE_MAX as usize {
+        return entries;
+    }
+    let mut counts: BTreeMap<_, u32> = BTreeMap::new();
+    for (_, entry) in &entries {
+        if let (Some(key), FeedEvent::Moved(moved)) = (key(entry), &entry.news) {
+            let count = counts.entry(key).or_default();
+            *count = count.saturating_add(moved.count);
+        }
+    }
+    let mut merged: Vec<(u64, Entry)> = Vec::new();
+    let mut places: BTreeMap<_, usize> = BTreeMap::new();
+    for (turn, entry) in entries {
+        let many = key(&entry).filter(|key| counts.get(key).is_some_and(|count| *count > ALONE_MAX));
+        if let Some(key) = many {
+            let place = *places.entry(key).or_insert(merged.len());
+            if let (Some((last_turn, Entry { news: FeedEvent::Moved(all), .. })), FeedEvent::Moved(moved)) =
+                (merged.get_mut(place), &entry.news)
+            {
+                *last_turn = turn;
+                all.merge(moved);
+                continue;
+            }
+        }
+        merged.push((turn, entry));
+    }
+    merged
+}

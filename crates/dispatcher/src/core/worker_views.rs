@@ -1,0 +1,104 @@
+//! The list of workers, and explanations of the states of worker tasks.
+
+use std::collections::BTreeMap;
+
+use attempts::{Open, Sent, Worker, millis};
+use placement::Runner;
+use proto::NodeId;
+use proto::task::TaskState;
+use proto::worker::{KindView, WorkerList, WorkerState, WorkerView};
+use task_engine::{Now, Reason};
+use task_store::Task;
+
+use super::Core;
+
+/// Upper bound on the workers, and on the kinds, in one list.
+const LISTED_MAX: usize = 2_000;
+
+/// Number of kinds that are named for each worker.
+const KINDS_SHOWN: usize = 16;
+
+impl Core {
+    /// Returns the backlog of each kind and the number of workers. `with_workers` adds the workers themselves.
+    pub(crate) fn workers(&self, now: Now, with_workers: bool) -> WorkerList {
+        let mut list = WorkerList::default();
+        let mut kinds: BTreeMap<&str, KindView> = BTreeMap::new();
+        for (kind, backlog) in self.db().backlog().take(LISTED_MAX) {
+            let view = kinds.entry(kind).or_default();
+            (view.queued, view.running, view.deferred) = (backlog.queued, backlog.running, backlog.deferred);
+        }
+        for (name, worker) in self.engine.sessions().iter() {
+            let Some(runner) = self.engine.fleet().get(name) else { continue };
+            if worker.is_leaving && runner.used == 0 {
+                continue;
+            }
+            list.total += 1;
+            let state = self.worker_state(now, worker, runner);
+            for kind in runner.capacity.kinds.iter().filter(|_| state == WorkerState::Ready) {
+                let view = kinds.entry(kind).or_default();
+                view.workers += 1;
+                view.slots += u64::from(runner.capacity.slots);
+            }
+            if with_workers && list.workers.len() < LISTED_MAX {
+                list.workers.push(worker_view(now, name, worker, runner, state));
+            }
+        }
+        let kinds = kinds.into_iter().take(LISTED_MAX);
+        list.kinds = kinds.map(|(kind, view)| self.complete_kind(now, kind, view)).collect();
+        list.oldest_result_ms = self.db().oldest_result_ms().map(|at| now.wall_ms.saturating_sub(at));
+        list
+    }
+
+    fn complete_kind(&self, now: Now, kind: &str, counts: KindView) -> KindView {
+        let outcomes = self.throughput.last_minute(now.wall_ms, kind);
+        KindView {
+            kind: kind.to_owned(),
+            oldest_ms: self.db().oldest_queued_ms(kind).map(|since| now.wall_ms.saturating_sub(since)),
+            succeeded_per_minute: Some(outcomes.succeeded),
+            failed_per_minute: Some(outcomes.failed),
+            paused: self.db().settings().kind_pause(kind),
+            ..counts
+        }
+    }
+
+    fn worker_state(&self, now: Now, worker: &Worker, runner: &Runner) -> WorkerState {
+        if now.at.since(worker.seen) > self.engine.worker_silence_max() {
+            WorkerState::Unresponsive
+        } else if worker.is_leaving || runner.capacity.slots == 0 || runner.drained() {
+            WorkerState::Draining
+        } else {
+            WorkerState::Ready
+        }
+    }
+
+    /// Explains the state of an attempt on a worker.
+    pub(super) fn why_on_worker(&self, now: Now, task: &Task, open: &Open) -> Reason {
+        let (worker, number) = (&open.node, task.attempt_count);
+        let is_silent = |it: &Worker| now.at.since(it.seen) > self.engine.worker_silence_max();
+        if self.engine.sessions().get(worker).is_none_or(is_silent) {
+            return self.why_lost(now, task, open);
+        }
+        if task.state() == TaskState::Cancelling {
+            return (
+                format!("cancellation requested; waiting for worker {worker} to stop attempt {number}"),
+                None,
+            );
+        }
+        let verb = if open.sent == Sent::Accepted { "is running on" } else { "was sent to" };
+        (format!("attempt {number} {verb} worker {worker}"), Some(format!("taskd task cancel {}", task.id())))
+    }
+}
+
+fn worker_view(now: Now, name: &NodeId, worker: &Worker, runner: &Runner, state: WorkerState) -> WorkerView {
+    let kinds = &runner.capacity.kinds;
+    WorkerView {
+        worker: name.clone(),
+        principal: worker.principal.as_deref().map(str::to_owned),
+        state,
+        kinds: kinds.iter().take(KINDS_SHOWN).cloned().collect(),
+        kind_count: kinds.len() as u64,
+        slots: runner.capacity.slots,
+        used: runner.used,
+        last_seen_ms: millis(now.at.since(worker.seen)),
+    }
+}

@@ -1,0 +1,142 @@
+//! Turns events into notices.
+
+use proto::notify::{Event, Notice};
+use proto::task::TaskState;
+use proto::{NodeId, TaskId};
+use task_engine::{Control, why_finished};
+use task_store::{EventCursor, MissedTicks, Moved, Owner, TaskEvent};
+
+use crate::Notices;
+use crate::routing::{Scope, new_notice, scope_of, task_notice};
+
+impl Notices {
+    /// Returns the position up to which the controller has read events.
+    pub const fn cursor(&self) -> EventCursor {
+        self.cursor
+    }
+
+    /// Reads the new events. Finished tasks are reported later, by [`report_outcomes`](Self::report_outcomes).
+    pub fn observe(&mut self, engine: &mut Control<'_>) {
+        let events = engine.db().read_events(&mut self.cursor);
+        if self.routes.is_empty() {
+            return;
+        }
+        for event in Vec::from(events) {
+            match event {
+                TaskEvent::Moved(_, Moved { task, from: None, to, .. }) if !to.is_final() => {
+                    self.report_late(engine, task, 0)
+                }
+                TaskEvent::Moved(_, Moved { task, to: TaskState::Running, .. }) => {
+                    self.watch_duration(engine, task)
+                }
+                TaskEvent::Finished(id, _) => self.finished.push(id),
+                TaskEvent::Output(id, tail) => self.report_output(engine, id, &tail),
+                TaskEvent::TicksMissed(ticks) => self.report_missed(engine, *ticks),
+                TaskEvent::ScheduleRemoved(name) => {
+                    _ = engine.remove_entry(Owner::Failing, &format!("schedule {name}"))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn report_missed(&mut self, engine: &mut Control<'_>, ticks: MissedTicks) {
+        let MissedTicks { schedule, spec, event, count, task, reason } = ticks;
+        let scope = Scope::of(&spec, Some(&schedule));
+        let notice = new_notice(engine, event, scope.series().unwrap_or_default(), reason);
+        let notice =
+            Notice { count, task, schedule: scope.schedule.clone(), job: scope.job.clone(), ..notice };
+        self.raise(engine, &notice, |route| scope.is_in(route));
+    }
+
+    /// Raises the notices for the tasks that have finished in this turn.
+    pub fn report_outcomes(&mut self, engine: &mut Control<'_>) {
+        self.observe(engine);
+        for id in std::mem::take(&mut self.finished) {
+            self.late.clear(id);
+            self.overlong.clear(id);
+            let Some(task) = engine.db().get(id).filter(|task| task.step_of().is_none()) else { continue };
+            let (scope, state) = (scope_of(engine, task), task.state());
+            let is_routed = self.routes.values().any(|route| scope.is_in(route));
+            if !is_routed || !state.is_failure() && state != TaskState::Succeeded {
+                continue;
+            }
+            let event = if state.is_failure() { Event::Failed } else { Event::Succeeded };
+            let mut notice = task_notice(engine, event, task, &scope, &why_finished(task).0);
+            notice.output = engine.output_tail(id).filter(|_| state.is_failure());
+            self.raise(engine, &notice, |route| scope.is_in(route));
+            match scope.series() {
+                Some(series) if state.is_failure() && !engine.db().has_entry(Owner::Failing, &series) => {
+                    engine.put_entry(Owner::Failing, &series, &());
+                }
+                Some(series) if !state.is_failure() && engine.remove_entry(Owner::Failing, &series) => {
+                    let reason = "a run succeeded after the previous run had failed".to_owned();
+                    self.raise(engine, &Notice { event: Event::Recovered, reason, ..notice }, |route| {
+                        scope.is_in(route)
+                    });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Reports that a successful command of a schedule has printed output.
+    fn report_output(&mut self, engine: &mut Control<'_>, id: TaskId, tail: &str) {
+        let Some(task) = engine.db().get(id).filter(|task| engine.origin_of(task).is_some()) else { return };
+        let scope = scope_of(engine, task);
+        let mut notice =
+            task_notice(engine, Event::Output, task, &scope, "the command succeeded and printed output");
+        notice.output = Some(tail.to_owned());
+        self.raise(engine, &notice, |route| scope.is_in(route));
+    }
+
+    /// Reports that a node is lost for the given reason, or with `None` that it is responding, unless that was reported last.
+    pub fn observe_node(&mut self, engine: &mut Control<'_>, node: &NodeId, loss: Option<&str>) {
+        if self.routes.is_empty() {
+            return;
+        }
+        let subject = format!("node {node}");
+        let (event, reason) = match loss {
+            Some(reason) if !engine.db().has_entry(Owner::Failing, &subject) => (Event::NodeLost, reason),
+            None if engine.remove_entry(Owner::Failing, &subject) => {
+                (Event::NodeReturned, "the node is responding again")
+            }
+            _ => return,
+        };
+        let notice = new_notice(engine, event, subject.clone(), reason);
+        self.raise(engine, &Notice { node: Some(node.clone()), ..notice }, |_| true);
+        if loss.is_some() {
+            engine.put_entry(Owner::Failing, &subject, &());
+        }
+    }
+
+    /// Records the holder of a virtual IP, and reports it if it differs from the one that was recorded before.
+    pub fn observe_vip(
+        &mut self,
+        engine: &mut Control<'_>,
+        service: String,
+        holder: Option<NodeId>,
+        reason: &str,
+    ) {
+        let known = engine.db().entry::<Option<NodeId>>(Owner::Vips, &service);
+        // A new service has no holder at first, and its first assignment is not a move.
+        if self.routes.is_empty() || known.clone().flatten() == holder {
+            return;
+        }
+        if let Some(known) = known {
+            let change = match (known, &holder) {
+                (Some(from), Some(to)) => format!("moved from {from} to {to}"),
+                (None, Some(to)) => format!("is now on {to}"),
+                (_, None) => "is not on any node".to_owned(),
+            };
+            let reason = if reason.is_empty() { change } else { format!("{change}: {reason}") };
+            let notice = new_notice(engine, Event::VipMoved, format!("virtual IP {service}"), &reason);
+            self.raise(
+                engine,
+                &Notice { service: Some(service.clone()), node: holder.clone(), ..notice },
+                |_| true,
+            );
+        }
+        engine.put_entry(Owner::Vips, &service, &holder);
+    }
+}

@@ -1,0 +1,42 @@
+//! The controllers that react to the outcomes of tasks.
+//!
+//! ```text
+//!  TaskEvent ─┬─▶ Notices ─▶ a stored notice for each matching target, which the `notify` crate delivers
+//!             └─▶ Hooks ───▶ a hook and a callback for each failed task, and a Failure for the FailureLog
+//! ```
+//!
+//! **Invariant:** a notice is written before the change that it reports. If only the notice survives, the next leader reports the
+//! event again, so each event is reported at least once.
+
+mod deadlines;
+mod events;
+mod failures;
+mod hooks;
+mod outbox;
+mod routing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use proto::TaskId;
+use proto::notify::Route;
+use task_store::EventCursor;
+
+use self::deadlines::Deadlines;
+use self::outbox::Outbox;
+
+pub use self::failures::{Failure, FailureLog};
+pub use self::hooks::Hooks;
+
+/// The leader's in-memory state of notifications.
+#[derive(Debug, Default)]
+pub struct Notices {
+    cursor: EventCursor,
+    /// The tasks that have finished in this turn.
+    finished: Vec<TaskId>,
+    routes: BTreeMap<String, Route>,
+    outbox: Outbox,
+    late: Deadlines,
+    overlong: Deadlines,
+}

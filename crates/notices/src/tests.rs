@@ -1,0 +1,94 @@
+//! The controllers against the engine alone.
+
+use lifecycle::Progress;
+use proto::TaskId;
+use proto::notify::{Event, Route};
+use proto::schedule::Origin;
+use proto::task::{TaskSpec, TaskState};
+use task_engine::testing::{Log, at};
+use task_engine::{Engine, Now};
+use task_store::TaskEvent;
+
+use crate::{Hooks, Notices};
+
+const NOW: Now = at(60_000);
+
+fn leader(log: &mut Log) -> (Engine, Notices) {
+    let mut engine = log.elect(NOW);
+    let mut notices = Notices::recover(&mut engine.control());
+    let route = Route {
+        events: [Event::Failed, Event::Recovered, Event::Late].into(),
+        late_after_ms: 1_000,
+        ..Route::default()
+    };
+    notices.configure_routes(&mut engine.control(), [("ops".to_owned(), route)].into());
+    log.commit(&mut engine);
+    (engine, notices)
+}
+
+/// Creates and finishes a schedule's task that has a hook.
+fn finish(engine: &mut Engine, tick_ms: u64, state: TaskState) {
+    let mut spec = TaskSpec::new("noop", vec![]);
+    spec.origin = Some(Box::new(Origin { schedule: "s".parse().unwrap(), tick_ms, triggered: false }));
+    spec.rules.get_or_insert_default().on_failure = Some("page".to_owned());
+    let id = TaskId::from_u128(engine.control().random_id());
+    engine.control().create(NOW, id, spec);
+    engine.control().abort(NOW, id, state, "test");
+}
+
+fn report(engine: &mut Engine, notices: &mut Notices) -> Vec<Event> {
+    notices.report_outcomes(&mut engine.control());
+    notices.notices_of("ops").iter().map(|notice| notice.event).collect()
+}
+
+#[test]
+fn a_notice_is_written_before_its_failure() {
+    let mut log = Log::default();
+    let (mut engine, mut notices) = leader(&mut log);
+    finish(&mut engine, NOW.wall_ms, TaskState::Failed);
+    report(&mut engine, &mut notices);
+    log.commit_prefix(&mut engine, 1);
+    let (mut engine, mut notices) = leader(&mut log);
+    assert_eq!(engine.db().iter().count(), 0);
+    assert_eq!(report(&mut engine, &mut notices), [Event::Failed]);
+}
+
+#[test]
+fn a_success_is_a_recovery_unless_the_schedule_was_removed_after_the_failure() {
+    for (is_removed, events) in [(false, &[Event::Failed, Event::Recovered][..]), (true, &[Event::Failed])] {
+        let (mut engine, mut notices) = leader(&mut Log::default());
+        finish(&mut engine, NOW.wall_ms, TaskState::Failed);
+        report(&mut engine, &mut notices);
+        if is_removed {
+            engine.control().publish(TaskEvent::ScheduleRemoved("s".parse().unwrap()));
+        }
+        finish(&mut engine, NOW.wall_ms, TaskState::Succeeded);
+        assert_eq!(report(&mut engine, &mut notices), events);
+    }
+}
+
+#[test]
+fn a_late_task_is_reported_even_if_it_is_replaced_in_the_same_turn() {
+    let (mut engine, mut notices) = leader(&mut Log::default());
+    finish(&mut engine, 1_000, TaskState::Cancelled);
+    assert_eq!(report(&mut engine, &mut notices), [Event::Late]);
+}
+
+#[test]
+fn a_failure_has_one_hook_whichever_prefix_of_its_changes_survives() {
+    for count in 0..=2 {
+        let mut log = Log::default();
+        let (mut engine, mut hooks) = (log.elect(NOW), Hooks::default());
+        finish(&mut engine, NOW.wall_ms, TaskState::Failed);
+        log.commit(&mut engine);
+        assert!(hooks.is_due(&engine), "an unread failure must prevent purging");
+        hooks.observe(&engine);
+        hooks.advance(&mut engine.control(), NOW, &mut 100_000);
+        log.commit_prefix(&mut engine, count);
+        let mut engine = log.elect(NOW);
+        let mut hooks = Hooks::recover(&engine, &Progress::default());
+        assert_eq!(hooks.is_due(&engine), count < 2);
+        hooks.advance(&mut engine.control(), NOW, &mut 100_000);
+        assert_eq!(engine.db().iter().filter_map(task_store::hook_of).count(), 1);
+    }
+}

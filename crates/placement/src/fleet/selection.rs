@@ -1,0 +1,146 @@
+//! Choice of a node for a task.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use proto::NodeId;
+use proto::placing::Placing;
+
+use super::{Fleet, Runner};
+use crate::queue::{ANY, ClassId, Label, Need, Parked, Place};
+
+impl Fleet {
+    /// Returns true if a node has a free slot.
+    #[inline]
+    pub fn any_free(&self) -> bool {
+        !self.free.is_empty()
+    }
+
+    /// Returns true if a node has gained room since tasks were last assigned.
+    #[inline]
+    pub fn has_opened(&self) -> bool {
+        !self.opened.is_empty()
+    }
+
+    /// Returns the nodes that have gained room since the last call.
+    pub fn take_opened(&mut self) -> BTreeSet<NodeId> {
+        take(&mut self.opened)
+    }
+
+    /// Returns the nodes whose labels, slots, kinds, users or capabilities have changed since the last call.
+    pub fn take_renewed(&mut self) -> BTreeSet<NodeId> {
+        take(&mut self.renewed)
+    }
+
+    /// Makes all reserved nodes available again. Returns each node with the position and class of the task for which it was
+    /// reserved.
+    pub fn take_reserved(&mut self) -> BTreeMap<NodeId, (Place, ClassId)> {
+        take(&mut self.reserved)
+    }
+
+    /// Returns true if a node keeps its free slots for a task that needs several.
+    #[inline]
+    pub fn is_gathering(&self) -> bool {
+        !self.reserved.is_empty()
+    }
+
+    /// Returns true if the node has room for a task with these requirements now.
+    fn has_place(&self, node: &NodeId, need: &Need) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        self.examined.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.list.get(node).is_some_and(|runner| runner.room() >= need.slots && runner.suits(need))
+            && !self.reserved.contains_key(node)
+            && self.kinds.get(&need.kind).is_none_or(|kind| kind.has_room_on(node))
+    }
+
+    /// Returns true if the node could keep its free slots for this task until there are enough.
+    fn may_gather(&self, node: &NodeId, need: &Need) -> bool {
+        need.slots > 1
+            && self.list.get(node).is_some_and(|runner| runner.room() > 0 && runner.suits(need))
+            && !self.reserved.contains_key(node)
+    }
+
+    /// Returns true if the node has room for such a task, or could keep its free slots for it until there are enough.
+    pub fn can_use(&self, node: &NodeId, need: &Need) -> bool {
+        self.has_place(node, need) || self.may_gather(node, need)
+    }
+
+    /// Returns true if the node has a free slot and does not keep it for a task that needs several.
+    pub fn is_open(&self, node: &NodeId) -> bool {
+        self.list.get(node).is_some_and(|runner| runner.room() > 0) && !self.reserved.contains_key(node)
+    }
+
+    /// Returns the required label that the fewest nodes have, together with these nodes. This keeps the search for a node short.
+    pub(super) fn rarest<'n>(&self, need: &'n Need) -> (&'n Label, Option<&BTreeSet<NodeId>>) {
+        let carried = |label| (label, self.carriers.get(label));
+        let rarest = need
+            .worker
+            .iter()
+            .chain(&need.labels)
+            .map(carried)
+            .min_by_key(|(_, nodes)| nodes.map_or(0, BTreeSet::len));
+        rarest.unwrap_or_else(|| carried(&ANY))
+    }
+
+    /// Returns how to file tasks that no node has room for: under a label that they require, and by whether any node could ever
+    /// run them.
+    pub fn parking(&self, need: &Need) -> Parked {
+        let (label, nodes) = self.rarest(need);
+        let suits = |node| self.list.get(node).is_some_and(|runner| runner.suits(need));
+        Parked { label: label.clone(), possible: nodes.into_iter().flatten().any(suits) }
+    }
+
+    /// Returns the node that suits a task best; none if no node has room. Without `preferences`, this is the node with the most free
+    /// slots. Otherwise, nodes that meet the task's wishes for spreading and for labels come first.
+    pub fn best(&self, need: &Need, preferences: Option<&Placing>) -> Option<&NodeId> {
+        let spread = preferences.and_then(|placing| self.spread.get(placing.spread.as_ref()?));
+        let rank = |node: &&NodeId| {
+            let beside = spread.and_then(|on| on.get(*node)).copied().unwrap_or(0);
+            let runner = self.list.get(*node);
+            let met = preferences.zip(runner).map_or(0, |(placing, runner)| {
+                placing.prefer.iter().filter(|term| term.is_met_by(&runner.capacity.labels)).count()
+            });
+            (beside, Reverse(met), Reverse(runner.map_or(0, Runner::room)))
+        };
+        let has_place = |node: &&NodeId| self.has_place(node, need);
+        let carriers = self.rarest(need).1;
+        let few = carriers.map_or(0, BTreeSet::len);
+        // A scan of all carriers of the label is shorter than a search among all free nodes.
+        if few.saturating_mul(few) <= self.free.len() {
+            return carriers.into_iter().flatten().filter(has_place).min_by_key(rank);
+        }
+        let free =
+            self.free.iter().take_while(|(Reverse(free), _)| *free >= need.slots).map(|(_, node)| node);
+        let mut free = free.filter(has_place);
+        if preferences.is_some() { free.min_by_key(rank) } else { free.next() }
+    }
+
+    /// Returns all nodes that have room for a task.
+    pub fn with_place(&self, need: &Need) -> impl Iterator<Item = &NodeId> {
+        self.rarest(need).1.into_iter().flatten().filter(move |node| self.has_place(node, need))
+    }
+
+    /// Returns the node with the most free slots that could keep them for a task that needs several.
+    pub fn nearest(&self, need: &Need) -> Option<&NodeId> {
+        if need.slots <= 1 {
+            return None;
+        }
+        self.free.iter().map(|(_, node)| node).find(|node| self.may_gather(node, need))
+    }
+
+    /// Makes a node keep its free slots for a task that needs more than the node has free. `place` is the task's position in the
+    /// queue. Without this, smaller tasks behind it would take every slot that becomes free. The reservation is renewed whenever
+    /// tasks are assigned.
+    pub fn reserve(&mut self, node: &NodeId, place: Place, class: ClassId) {
+        self.reserved.insert(node.clone(), (place, class));
+    }
+
+    /// Returns true if every node that could run the task already runs as many tasks of this kind as the quota allows on one
+    /// node.
+    pub fn kind_is_full_on_all(&self, need: &Need) -> bool {
+        let Some(kind) = self.kinds.get(&need.kind) else { return false };
+        let mut suiting = self.list.iter().filter(|(_, runner)| runner.suits(need) && !runner.drained);
+        suiting.all(|(node, _)| !kind.has_room_on(node))
+    }
+}

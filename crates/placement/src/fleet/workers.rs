@@ -1,0 +1,59 @@
+//! Workers in the fleet. They share placement with the runners of nodes, but are not members of the cluster and are never called.
+
+use clock::Instant;
+use proto::runner::Capacity;
+use proto::{Incarnation, NodeId};
+
+use super::{Fleet, Runner};
+use crate::queue::{Need, worker_label};
+
+/// The availability of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seat {
+    /// A request of the worker is open, so it can be given attempts.
+    Waiting,
+    /// The worker is expected to send another request shortly.
+    Connected,
+    /// The worker is leaving or has stopped sending requests.
+    Absent,
+}
+
+impl Fleet {
+    /// Adds a worker whose attempts occupy `used` slots. Returns false if a node has this name.
+    pub fn add_worker(&mut self, worker: &NodeId, session: Incarnation, used: u32) -> bool {
+        if self.nodes.contains(worker) {
+            return false;
+        }
+        let (incarnation, drained) = (Some(session), self.drained.contains(worker));
+        let runner = Runner { seat: Some(Seat::Absent), incarnation, used, drained, ..Runner::new() };
+        self.list.insert(worker.clone(), runner);
+        true
+    }
+
+    /// Updates the kinds, labels and slots of a worker.
+    pub fn offer_worker(&mut self, worker: &NodeId, now: Instant, capacity: Capacity) {
+        if self.get(worker).is_some_and(|runner| runner.capacity != capacity) {
+            self.offer(worker, now, capacity);
+        }
+    }
+
+    /// Sets whether a worker can be assigned attempts.
+    pub fn set_seat(&mut self, worker: &NodeId, seat: Seat, now: Instant) {
+        if self.get(worker).and_then(|runner| runner.seat).is_some_and(|known| known != seat) {
+            self.change(worker, now, |runner| runner.seat = Some(seat));
+        }
+    }
+
+    /// Removes a worker whose session has expired.
+    pub fn remove_worker(&mut self, worker: &NodeId) {
+        if !self.nodes.contains(worker) {
+            self.remove(worker);
+        }
+    }
+
+    /// Returns the connected workers that run the kind of this need, whether or not they meet its other requirements.
+    pub fn workers_for(&self, need: &Need) -> impl Iterator<Item = &Runner> {
+        let carriers = self.carriers.get(&worker_label(&need.kind)).into_iter().flatten();
+        carriers.filter_map(|worker| self.get(worker)).filter(|runner| runner.seat != Some(Seat::Absent))
+    }
+}

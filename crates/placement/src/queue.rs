@@ -1,0 +1,487 @@
+//! Tasks that wait for a slot, in the order in which they should get one.
+//!
+//! Tasks with the same need (kind, labels, slots) form a *class*, and a pass examines only the first task of each. A check ends in
+//! one of three ways:
+//!
+//! - The task starts.
+//! - No node has room for it. The class is *parked* with all its tasks until a node has room that it could use; or, if no node
+//!   could ever run it, until a node offers something new.
+//! - One of its locks or limits is used up. The task moves to the *lane* of its class for tasks that need the same key. The lane
+//!   waits until a place under that key is given back.
+//!
+//! So a pass costs as many checks as there are assignments and changes, however many tasks wait. A node or limit that may have
+//! room again has its own entry in the order, at the place of the first task that waits for it. Tasks then come back one by one, in
+//! their order, and only while there is room.
+//!
+//! Tasks with a fairness key, and worker tasks, do not have positions of their own in a lane: see [`flows`].
+
+mod flows;
+pub(crate) mod need;
+pub(crate) mod parked;
+pub(crate) mod rounds;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{self, Excluded, Included};
+use std::sync::Arc;
+
+use proto::task::Limit;
+use proto::{NodeId, TaskId};
+
+use self::flows::Flows;
+use self::parked::ParkedClasses;
+
+pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
+pub(crate) use self::parked::Parked;
+
+/// Number of a class, which is a group of waiting tasks with the same requirements to their node. Numbers are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClassId(u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LaneId(u64);
+
+/// Waiting tasks that have the same requirements to their node.
+#[derive(Debug)]
+struct Class {
+    need: Arc<Need>,
+    /// The tasks of the class in groups, which are called lanes. All tasks of a lane need the locks and limits under which it is
+    /// filed.
+    lanes: BTreeMap<Vec<Limit>, LaneId>,
+    /// Lanes that do not wait for a lock or limit, by the position of their first task.
+    ready: BTreeMap<Place, LaneId>,
+    state: ClassState,
+    /// Number of tasks in all lanes.
+    len: usize,
+}
+
+/// What has to happen before a class of tasks is examined again.
+#[derive(Debug)]
+enum ClassState {
+    /// Nothing: the next round of assignments examines the first task of the class.
+    Due,
+    Parked(Parked),
+    /// A node keeps its free slots for the first task of the class, which needs several. The next round examines the task again.
+    Gathering,
+}
+
+impl Class {
+    fn first(&self) -> Option<Place> {
+        self.ready.first_key_value().map(|(place, _)| *place)
+    }
+}
+
+/// Group of waiting tasks with the same requirements to their node, which also share locks or limits that were used up before.
+#[derive(Debug)]
+struct Lane {
+    class: ClassId,
+    /// Locks and limits that all tasks of the lane need, sorted. Single tasks may need more.
+    keys: Vec<Limit>,
+    tasks: BTreeSet<Place>,
+    waits_for: Option<Limit>,
+}
+
+/// Groups of tasks (lanes) that wait for the same lock or limit.
+#[derive(Debug, Default)]
+struct Waiting {
+    /// The waiting lanes, by the position of their first task.
+    lanes: BTreeMap<Place, LaneId>,
+    /// True if the lock or limit may be free again.
+    roomy: bool,
+}
+
+impl Waiting {
+    /// Returns the position of the first task that waits for this limit. None if the limit is still used up or no task waits.
+    fn turn(&self) -> Option<Place> {
+        self.lanes.first_key_value().map(|(place, _)| *place).filter(|_| self.roomy)
+    }
+}
+
+/// What a round of assignments examines: a group of tasks, or a limit or node that may have room again.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    Class(ClassId),
+    Limit(Limit),
+    Node(NodeId),
+}
+
+/// The next step in a round of assignments.
+#[derive(Debug)]
+pub enum Next {
+    /// Try to [`start`](Queue::start) the first task of a class. If it cannot start, tell the queue why with [`park`](Queue::park),
+    /// [`gather`](Queue::gather), [`hold`](Queue::hold) or [`set_aside`](Queue::set_aside).
+    Task(Head),
+    /// A limit may have room again, so call [`admit`](Queue::admit) for it.
+    Limit(Limit),
+    /// A node may have room again. Call [`offer`](Queue::offer) if that is true, otherwise [`close`](Queue::close).
+    Node(NodeId),
+}
+
+/// The first of several waiting tasks with the same requirements to their node.
+#[derive(Debug)]
+pub struct Head {
+    /// The task's class.
+    pub class: ClassId,
+    /// The requirements of the class.
+    pub need: Arc<Need>,
+    /// The task's position.
+    pub place: Place,
+    /// The task's ID.
+    pub task: TaskId,
+}
+
+/// All tasks that wait for a slot on a node, in the order in which they should start.
+#[derive(Debug, Default)]
+pub struct Queue {
+    tasks: BTreeMap<Place, (TaskId, LaneId)>,
+    lanes: BTreeMap<LaneId, Lane>,
+    classes: BTreeMap<ClassId, Class>,
+    by_need: BTreeMap<Arc<Need>, ClassId>,
+    /// Everything that the next round of assignments has to examine, in order. Limits and nodes that may have room again are placed
+    /// at the position of the first task that waits for them.
+    order: BTreeSet<(Place, Turn)>,
+    limits: BTreeMap<Limit, Waiting>,
+    parked: ParkedClasses,
+    /// Nodes that may have room again, with their positions in `order`.
+    nodes: BTreeMap<NodeId, Place>,
+    flows: Box<Flows>,
+    ids: u64,
+    /// Number of steps in all rounds of assignments; tests use it to measure the cost.
+    #[cfg(any(test, feature = "testing"))]
+    pub examined: u64,
+}
+
+impl Queue {
+    /// Returns the number of waiting tasks.
+    #[expect(clippy::len_without_is_empty, reason = "only the count is needed")]
+    pub fn len(&self) -> usize {
+        self.tasks.len() + self.flows.behind()
+    }
+
+    /// Adds a task, unless its position is occupied.
+    pub fn insert(&mut self, need: Need, place: Place, task: TaskId) {
+        if self.tasks.contains_key(&place) {
+            return;
+        }
+        let lane = self.first_lane(need);
+        self.join(lane, place, task);
+    }
+
+    /// Removes the task at a position from the queue. Returns `None` if there is no task at this position.
+    pub fn remove(&mut self, place: Place) -> Option<TaskId> {
+        let Some((task, lane)) = self.tasks.remove(&place) else { return self.leave_flow(place) };
+        self.leave(lane, place);
+        Some(task)
+    }
+
+    /// Returns the next step in a round of assignments. The same step is returned again until the caller has carried it out.
+    pub fn peek(&mut self) -> Option<Next> {
+        let (place, turn) = self.order.first()?;
+        #[cfg(any(test, feature = "testing"))]
+        {
+            self.examined += 1;
+        }
+        Some(match turn {
+            Turn::Class(id) => {
+                let (class, (task, _)) = (self.classes.get(id)?, self.tasks.get(place)?);
+                Next::Task(Head { class: *id, need: Arc::clone(&class.need), place: *place, task: *task })
+            }
+            Turn::Limit(limit) => Next::Limit(limit.clone()),
+            Turn::Node(node) => Next::Node(node.clone()),
+        })
+    }
+
+    /// Sets a class of tasks aside until a node has room for its first task.
+    pub fn park(&mut self, class: ClassId, parked: Parked) {
+        self.stand(class, ClassState::Parked(parked));
+    }
+
+    /// Sets a class of tasks aside while a node keeps its free slots for it. [`due`](Self::due) brings the class back.
+    pub fn gather(&mut self, class: ClassId) {
+        self.stand(class, ClassState::Gathering);
+    }
+
+    /// Makes the next steps examine a class of tasks again.
+    pub fn due(&mut self, class: ClassId) {
+        self.stand(class, ClassState::Due);
+    }
+
+    /// Makes the task at `place` wait until the lock or limit is free again, together with all other tasks in its group (lane),
+    /// which need it as well.
+    pub fn hold(&mut self, place: Place, limit: Limit) {
+        let Some((_, id)) = self.tasks.get(&place) else { return };
+        let id = *id;
+        let Some(lane) = self.lanes.get_mut(&id).filter(|lane| lane.waits_for.is_none()) else { return };
+        let (class, first) = (lane.class, lane.tasks.first().copied());
+        lane.waits_for = Some(limit.clone());
+        self.change_ready(class, |ready| shift(ready, first, None, id));
+        self.change_waiting(limit, |waiting| {
+            shift(&mut waiting.lanes, None, first, id);
+            waiting.roomy = false;
+        });
+    }
+
+    /// Makes the task at `place` wait until the lock or limit is free again. For that, it moves to the group (lane) of the tasks
+    /// that need the same locks and limits.
+    pub fn set_aside(&mut self, place: Place, limit: Limit) {
+        let Some((task, from)) = self.tasks.get(&place).copied() else { return };
+        let Some(lane) = self.lanes.get(&from) else { return };
+        if !lane.keys.contains(&limit) {
+            let class = lane.class;
+            let mut keys = lane.keys.clone();
+            keys.push(limit.clone());
+            keys.sort_unstable();
+            let to = self.lane(class, keys);
+            if let Some(turn) = self.switch_lane(place, to) {
+                return self.hold(turn, limit);
+            }
+            self.leave(from, place);
+            self.join(to, place, task);
+        }
+        self.hold(place, limit);
+    }
+
+    /// Makes the next steps examine tasks that wait for the lock or limit `key`, because it may be free again. Returns true if
+    /// there are such tasks.
+    pub fn release(&mut self, key: &str) -> bool {
+        let limit = |max| Limit { key: key.to_owned(), max };
+        let waiting = self.limits.range(limit(0)..=limit(u32::MAX)).filter(|(_, waiting)| !waiting.roomy);
+        let waiting: Vec<Limit> = waiting.map(|(limit, _)| limit.clone()).collect();
+        let any = !waiting.is_empty();
+        for limit in waiting {
+            self.change_waiting(limit, |waiting| waiting.roomy = true);
+        }
+        any
+    }
+
+    /// Brings back the first group of tasks that waits for this lock or limit, because it may be free again.
+    pub fn admit(&mut self, limit: Limit) {
+        let mut first = None;
+        self.change_waiting(limit, |waiting| first = waiting.lanes.pop_first());
+        if let Some((place, id)) = first
+            && let Some(lane) = self.lanes.get_mut(&id)
+        {
+            lane.waits_for = None;
+            let class = lane.class;
+            self.change_ready(class, |ready| shift(ready, None, Some(place), id));
+        }
+    }
+
+    /// Makes the next steps offer a node with room to the tasks that wait for one. `from` is the position in the queue to start
+    /// at.
+    pub fn open(&mut self, node: &NodeId, labels: &[Label], from: Bound<Place>) {
+        self.close(node);
+        if let Some((place, _)) = self.parked.next(labels, from) {
+            self.nodes.insert(node.clone(), place);
+            self.order.insert((place, Turn::Node(node.clone())));
+        }
+    }
+
+    /// Offers a node to the next class of tasks that waits for room. If the class can use the node, its first task is examined
+    /// again. After that, it is the turn of the class behind it.
+    pub fn offer(&mut self, node: &NodeId, labels: &[Label], can_use: impl FnOnce(&Need) -> bool) {
+        let Some(turn) = self.nodes.get(node) else { return };
+        let Some((place, class)) = self.parked.next(labels, Included(*turn)) else { return self.close(node) };
+        if self.classes.get(&class).is_some_and(|class| can_use(&class.need)) {
+            self.due(class);
+        }
+        self.open(node, labels, Excluded(place));
+    }
+
+    /// Stops offering a node, because it has no room any more.
+    pub fn close(&mut self, node: &NodeId) {
+        if let Some(place) = self.nodes.remove(node) {
+            self.order.remove(&(place, Turn::Node(node.clone())));
+        }
+    }
+
+    /// Queues tasks again that no node could run, after a node with these labels has changed what it offers. `suits` returns
+    /// whether the node can run a task.
+    pub fn reconsider(&mut self, labels: &[Label], suits: impl Fn(&Need) -> bool) {
+        let suited = |id: &ClassId| self.classes.get(id).is_some_and(|class| suits(&class.need));
+        let suited: Vec<ClassId> = self.parked.impossible(labels).filter(suited).collect();
+        for id in suited {
+            if let Some(ClassState::Parked(parked)) = self.classes.get(&id).map(|class| &class.state) {
+                let parked = Parked { possible: true, label: parked.label.clone() };
+                self.park(id, parked);
+            }
+        }
+    }
+
+    /// Returns the number of tasks before a position, but at most `limit`. Other flows count as one task each.
+    pub fn ahead(&self, place: Place, limit: usize) -> usize {
+        let turns = self.tasks.range(..self.flows.turn_of(place)).take(limit).count();
+        turns + self.ahead_in_flow(place, limit - turns)
+    }
+
+    /// Returns true if the task at a position waits for a node or a slot, and not for a lock or limit.
+    pub fn only_lacks_a_slot(&self, place: Place) -> bool {
+        let lane = self.tasks.get(&self.flows.turn_of(place)).and_then(|(_, lane)| self.lanes.get(lane));
+        lane.is_some_and(|lane| lane.waits_for.is_none())
+    }
+
+    /// Returns, for each of the `limit` oldest classes, its first task that waits for no lock or limit.
+    pub fn first_of_classes(&self, limit: usize) -> impl Iterator<Item = TaskId> {
+        let classes = self.classes.values().take(limit);
+        classes.filter_map(|class| self.tasks.get(&class.first()?)).map(|(task, _)| *task)
+    }
+
+    /// Returns the classes that are older than `before`, newest first, each with its need, its number of tasks and its first task.
+    pub fn classes_before(
+        &self,
+        before: Option<ClassId>,
+    ) -> impl Iterator<Item = (ClassId, &Need, usize, Option<TaskId>)> {
+        self.classes.range(..before.unwrap_or(ClassId(u64::MAX))).rev().map(|(id, class)| {
+            let held = || self.lanes.get(class.lanes.values().next()?)?.tasks.first().copied();
+            let first = class.first().or_else(held).and_then(|place| self.tasks.get(&place));
+            (*id, &*class.need, class.len, first.map(|(task, _)| *task))
+        })
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.ids += 1;
+        self.ids
+    }
+
+    /// Returns the lane in which new tasks with this need begin to wait. The caller has to add a task to it.
+    fn first_lane(&mut self, need: Need) -> LaneId {
+        let class = match self.by_need.get(&need) {
+            Some(class) => *class,
+            None => self.new_class(need),
+        };
+        self.lane(class, Vec::new())
+    }
+
+    fn new_class(&mut self, need: Need) -> ClassId {
+        let (id, need) = (ClassId(self.new_id()), Arc::new(need));
+        self.by_need.insert(Arc::clone(&need), id);
+        let (lanes, ready) = (BTreeMap::new(), BTreeMap::new());
+        self.classes.insert(id, Class { need, lanes, ready, state: ClassState::Due, len: 0 });
+        id
+    }
+
+    /// Returns the group (lane) for tasks of a class that need these locks and limits. If the group is new, the caller has to add
+    /// a task to it.
+    fn lane(&mut self, class: ClassId, keys: Vec<Limit>) -> LaneId {
+        let new = LaneId(self.new_id());
+        let Some(lanes) = self.classes.get_mut(&class).map(|class| &mut class.lanes) else { return new };
+        *lanes.entry(keys).or_insert_with_key(|keys| {
+            let lane = Lane { class, keys: keys.clone(), tasks: BTreeSet::new(), waits_for: None };
+            self.lanes.insert(new, lane);
+            new
+        })
+    }
+
+    fn join(&mut self, lane: LaneId, place: Place, task: TaskId) {
+        self.tasks.insert(place, (task, lane));
+        self.change_lane(lane, |tasks| tasks.insert(place));
+    }
+
+    fn leave(&mut self, id: LaneId, place: Place) {
+        self.change_lane(id, |tasks| tasks.remove(&place));
+        let Some(lane) = self.lanes.get(&id).filter(|lane| lane.tasks.is_empty()) else { return };
+        if let Some(class) = self.classes.get_mut(&lane.class) {
+            class.lanes.remove(&lane.keys);
+            if class.lanes.is_empty() {
+                self.by_need.remove(&class.need);
+                self.classes.remove(&lane.class);
+            }
+        }
+        self.lanes.remove(&id);
+    }
+
+    /// Changes the tasks of a lane, which is a group of tasks that share locks or limits. If another task is the first one
+    /// afterwards, the lane's position is updated.
+    fn change_lane(&mut self, id: LaneId, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let before = lane.tasks.first().copied();
+        let len_before = lane.tasks.len();
+        change(&mut lane.tasks);
+        if let Some(class) = self.classes.get_mut(&lane.class) {
+            class.len = (class.len + lane.tasks.len()).saturating_sub(len_before);
+        }
+        let after = lane.tasks.first().copied();
+        if before == after {
+            return;
+        }
+        let class = lane.class;
+        match lane.waits_for.clone() {
+            Some(limit) => self.change_waiting(limit, |waiting| shift(&mut waiting.lanes, before, after, id)),
+            None => self.change_ready(class, |ready| shift(ready, before, after, id)),
+        }
+    }
+
+    /// Changes which tasks of a class wait for no lock or limit, and updates the position of the class. If a new task comes
+    /// first, it is examined even if the class had been set aside.
+    fn change_ready(&mut self, id: ClassId, change: impl FnOnce(&mut BTreeMap<Place, LaneId>)) {
+        self.unlist(id);
+        if let Some(class) = self.classes.get_mut(&id) {
+            let before = class.first();
+            change(&mut class.ready);
+            if before.is_none_or(|before| class.first().is_some_and(|after| after < before)) {
+                class.state = ClassState::Due;
+            }
+        }
+        self.list(id);
+    }
+
+    fn stand(&mut self, id: ClassId, state: ClassState) {
+        self.unlist(id);
+        if let Some(class) = self.classes.get_mut(&id) {
+            class.state = state;
+        }
+        self.list(id);
+    }
+
+    fn list(&mut self, id: ClassId) {
+        let Some(class) = self.classes.get(&id) else { return };
+        match (class.first(), &class.state) {
+            (Some(place), ClassState::Due) => _ = self.order.insert((place, Turn::Class(id))),
+            (Some(place), ClassState::Parked(parked)) => self.parked.insert(parked, place, id),
+            (None, _) | (_, ClassState::Gathering) => {}
+        }
+    }
+
+    fn unlist(&mut self, id: ClassId) {
+        let Some(class) = self.classes.get(&id) else { return };
+        match (class.first(), &class.state) {
+            (Some(place), ClassState::Due) => _ = self.order.remove(&(place, Turn::Class(id))),
+            (Some(place), ClassState::Parked(parked)) => self.parked.remove(parked, place),
+            (None, _) | (_, ClassState::Gathering) => {}
+        }
+    }
+
+    /// Changes which tasks wait for a limit, and updates the limit's position in the queue.
+    fn change_waiting(&mut self, limit: Limit, change: impl FnOnce(&mut Waiting)) {
+        let waiting = self.limits.entry(limit.clone()).or_default();
+        let before = waiting.turn();
+        change(waiting);
+        let after = waiting.turn();
+        if waiting.lanes.is_empty() {
+            self.limits.remove(&limit);
+        }
+        if before != after {
+            let turn = Turn::Limit(limit);
+            if let Some(before) = before {
+                self.order.remove(&(before, turn.clone()));
+            }
+            if let Some(after) = after {
+                self.order.insert((after, turn));
+            }
+        }
+    }
+}
+
+/// Moves a lane from position `from` to position `to`. If one of the positions is none, the lane is only added or only removed.
+fn shift(places: &mut BTreeMap<Place, LaneId>, from: Option<Place>, to: Option<Place>, lane: LaneId) {
+    if let Some(from) = from {
+        places.remove(&from);
+    }
+    if let Some(to) = to {
+        places.insert(to, lane);
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+mod testing;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,134 @@
+//! A task's need of a node, and its place in the queue.
+
+use std::time::Duration;
+
+use proto::placing::Term;
+use proto::task::TaskSpec;
+
+/// Key and value of a label.
+pub type Label = (String, String);
+
+/// Label that every node is treated as having. Tasks that require no label are filed under it.
+pub(crate) static ANY: Label = (String::new(), String::new());
+
+/// Returns the label that a worker is treated as having for each of its kinds. No real label has a control character.
+pub(crate) fn worker_label(kind: &str) -> Label {
+    ("\u{1}worker".to_owned(), kind.to_owned())
+}
+
+/// What a task requires of its node. Tasks with equal requirements wait in the queue as one class.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Need {
+    /// The task kind that the node must run.
+    pub kind: String,
+    /// Labels that the node must have, sorted.
+    pub labels: Vec<Label>,
+    /// Other conditions that the node's labels must meet, sorted.
+    pub terms: Vec<Term>,
+    /// Number of slots that the task occupies on its node.
+    pub slots: u32,
+    /// User as whom the command has to run; none for the user of the daemon.
+    pub user: Option<String>,
+    /// Capabilities that the node must have, for example to limit the memory of a command.
+    pub abilities: Vec<String>,
+    /// The [`worker_label`] of the kind, if the task runs on a worker instead of a node.
+    pub worker: Option<Label>,
+}
+
+impl Need {
+    /// Returns the requirements of a task.
+    pub fn of(spec: &TaskSpec) -> Self {
+        let placing = spec.rules().placing.as_deref();
+        let mut labels: Vec<Label> = spec.labels.clone().into_iter().collect();
+        let mut terms = Vec::new();
+        for term in placing.into_iter().flat_map(|placing| &placing.require) {
+            match term.label() {
+                Some((key, value)) => labels.push((key.to_owned(), value.to_owned())),
+                None => terms.push(term.clone()),
+            }
+        }
+        labels.sort_unstable();
+        labels.dedup();
+        terms.sort_unstable();
+        terms.dedup();
+        let slots = placing.map_or(1, |placing| placing.slots);
+        let user = placing.and_then(|placing| placing.user.clone());
+        let abilities = placing.map_or_else(Vec::new, |placing| placing.abilities.clone());
+        let worker = spec.rules().worker.then(|| worker_label(&spec.kind));
+        Self { kind: spec.kind.clone(), labels, terms, slots, user, abilities, worker }
+    }
+}
+
+/// Position of a task in the queue. It depends on how long the task has waited, and each point of priority counts like a fixed
+/// time of waiting. Equal tasks are sorted by submission.
+///
+/// All tasks grow older at the same speed, so positions never change and the queue need not be sorted again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    rank: i64,
+    /// The round of a turn between fairness keys, from 1 on. Zero for the position of a single task.
+    round: u64,
+    order: u64,
+}
+
+/// Time that is used in place of the ageing time if waiting must not make up for a low priority, in milliseconds. No task ever
+/// waits that long.
+const NEVER_MS: i64 = 1 << 50;
+
+impl Place {
+    /// Returns the position of a task that has waited since `since_ms`, in milliseconds since 1970. `ageing` is the waiting time
+    /// that counts as much as one point of priority. With zero, no waiting time makes up for a lower priority.
+    pub fn new(priority: i32, since_ms: u64, ageing: Duration, order: u64) -> Self {
+        let point = i64::try_from(ageing.as_millis()).unwrap_or(NEVER_MS).min(NEVER_MS);
+        let point = if point == 0 { NEVER_MS } else { point };
+        let since = i64::try_from(since_ms).unwrap_or(i64::MAX).min(NEVER_MS - 1);
+        Self { rank: since.saturating_sub(i64::from(priority).saturating_mul(point)), round: 0, order }
+    }
+
+    /// Returns the position of a turn with the same rank. `order` sorts the turns of one round.
+    pub(super) const fn in_round(self, round: u64, order: u64) -> Self {
+        Self { rank: self.rank, round, order }
+    }
+
+    pub(super) const fn round(self) -> u64 {
+        self.round
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::placing::Placing;
+    use proto::task::Rules;
+
+    use super::*;
+
+    #[test]
+    fn waiting_makes_up_for_priority_where_it_is_to() {
+        let minute = Duration::from_secs(60);
+        let place = |priority, since_s: u64, order| Place::new(priority, since_s * 1_000, minute, order);
+        assert!(place(1, 0, 2) < place(0, 0, 1), "priority");
+        assert!(place(0, 0, 1) < place(0, 0, 2), "submission");
+        assert!(place(0, 0, 1) < place(10, 601, 2), "ten minutes make up for ten points");
+        assert!(place(10, 599, 2) < place(0, 0, 1));
+        let ever = |priority, since_ms, order| Place::new(priority, since_ms, Duration::ZERO, order);
+        assert!(ever(1, u64::MAX, 2) < ever(0, 0, 1), "no wait makes up for anything");
+        assert!(ever(100, 0, 1) < ever(99, 0, 0) && ever(-100, 0, 0) > ever(-99, 0, 1));
+    }
+
+    #[test]
+    fn tasks_that_ask_for_the_same_in_other_words_need_the_same() {
+        let spec = |labels: &[(&str, &str)], require: &[&str]| {
+            let mut spec = TaskSpec::new("noop", vec![]);
+            spec.labels =
+                labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            let require = require.iter().map(|term| term.parse().expect("a term")).collect();
+            let spread = Some(format!("{labels:?}"));
+            let placing = Some(Box::new(Placing { require, spread, ..Placing::default() }));
+            spec.rules = Some(Box::new(Rules { placing, ..Rules::default() }));
+            Need::of(&spec)
+        };
+        assert_eq!(spec(&[("disk", "ssd")], &["!gpu"]), spec(&[], &["!gpu", "disk=ssd", "!gpu"]));
+        assert_ne!(spec(&[("disk", "ssd")], &[]), spec(&[], &["disk=ssd|nvme"]));
+        assert_ne!(spec(&[("disk", "ssd")], &[]), spec(&[], &["disk!=ssd"]));
+    }
+}

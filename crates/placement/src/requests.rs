@@ -1,0 +1,59 @@
+//! Requests from the leader to runners, and their results.
+
+use coord::log::BodyRef;
+use proto::runner::{Inventory, Presence, Refusal, Start, StartReply};
+use proto::{AttemptId, Grant, Incarnation, NodeId};
+
+/// Attempts that one call asks a runner to start.
+#[derive(Debug)]
+pub struct Batch {
+    /// The runner's node.
+    pub node: NodeId,
+    /// The runner's address.
+    pub address: String,
+    /// The only incarnation that may accept the batch.
+    pub incarnation: Incarnation,
+    /// The grant that the runner must still hold.
+    pub grant: Grant,
+    /// The attempts to start. If a payload is stored separately because of its size, its place is given as well.
+    pub starts: Vec<(Start, Option<BodyRef>)>,
+}
+
+/// Result of sending a [`Batch`].
+#[derive(Debug)]
+pub enum StartResult {
+    /// The runner responded: one reply for each start.
+    Replies(Vec<StartReply>),
+    /// The runner rejected the whole batch and started nothing.
+    Refused(Refusal),
+    /// The call was not made, so the runner has not seen the batch.
+    NotSent(String),
+    /// The runner could not be reached, so it has not seen the batch.
+    Unreachable(String),
+    /// The call failed after it was sent: the runner may have the attempts.
+    Uncertain(String),
+}
+
+/// Attempts about which a runner is queried. The runner has to terminate those in `cancel`, and only reports on those in `confirm`.
+#[derive(Clone, Debug)]
+pub struct Query {
+    /// The runner's node.
+    pub node: NodeId,
+    /// The runner's address.
+    pub address: String,
+    /// The attempts to terminate.
+    pub cancel: Vec<AttemptId>,
+    /// The attempts whose status is requested.
+    pub confirm: Vec<AttemptId>,
+    /// True if a large request has to reach the runner first, to show that starts would.
+    pub probe: bool,
+}
+
+/// A runner's response to an [`Query`].
+#[derive(Clone, Debug)]
+pub struct QueryResponse {
+    /// The status of each queried attempt.
+    pub presences: Vec<(AttemptId, Presence)>,
+    /// List of everything that the runner runs. It was made after `presences`.
+    pub inventory: Inventory,
+}

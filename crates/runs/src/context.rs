@@ -1,0 +1,78 @@
+//! The variables and inputs that an attempt receives.
+
+use std::collections::BTreeMap;
+
+use jobs::Input;
+use proto::runner::StartContext;
+use proto::schedule::Origin;
+use proto::task::TaskState;
+use proto::worker::TaskResult;
+use serde_json::Value;
+use task_engine::Engine;
+use task_store::Task;
+
+use crate::Runs;
+
+impl Runs {
+    /// Returns the variables and inputs that a command receives from its run and that run's schedule.
+    pub fn command_context(&self, engine: &Engine, task: &Task) -> StartContext {
+        let mut variables = BTreeMap::new();
+        let mut set = |name: &str, value: String| variables.insert(format!("TASKD_{name}"), value);
+        if let Some(Origin { schedule, tick_ms, .. }) = engine.origin_of(task) {
+            set("SCHEDULE", schedule.to_string());
+            set("TICK", cron::rfc3339(*tick_ms));
+            set("TICK_EPOCH", (tick_ms / 1_000).to_string());
+        }
+        if let Some(of) = task.step_of() {
+            set("RUN_ID", of.run.to_string());
+            set("STEP", of.step.clone());
+            if let Some(job) = &of.job {
+                set("JOB", job.to_string());
+            }
+            let run = self.active.get(&of.run).map(|active| &active.run);
+            for (name, value) in run.iter().flat_map(|run| run.params()) {
+                set(&format!("PARAM_{}", name.to_ascii_uppercase()), value.clone());
+            }
+            if let Some((index, item)) =
+                of.index.and_then(|index| Some((index, run?.item(run?.step_id(&of.step)?, index)?)))
+            {
+                set("ITEM", item_text(item));
+                set("ITEM_INDEX", index.to_string());
+            }
+        }
+        StartContext {
+            variables,
+            inputs: self.step_inputs(engine, task).map(Input::to_json),
+            wants_result: task.step_of().is_some(),
+            wants_tail: false,
+        }
+    }
+
+    /// Returns the outcomes of the steps that a task's step depends on. Returns `None` if the task is not a step.
+    fn step_inputs(&self, engine: &Engine, task: &Task) -> Option<Vec<Input>> {
+        let of = task.step_of()?;
+        let run = &self.active.get(&of.run)?.run;
+        // The inputs were checked before the step's first task was created, and do not change.
+        run.inputs(run.step_id(&of.step)?, &|id| engine.step_result(id)).ok()
+    }
+
+    /// Returns the inputs of a step that runs on a worker. A skipped step and a fan-out have the ID of the run.
+    pub fn worker_step_inputs(&self, engine: &Engine, task: &Task) -> Vec<TaskResult> {
+        let Some((of, inputs)) = task.step_of().zip(self.step_inputs(engine, task)) else {
+            return Vec::new();
+        };
+        let convert = |Input { task, state, result, .. }| TaskResult {
+            id: task.unwrap_or(of.run),
+            state,
+            result: Some(result).filter(|_| state == TaskState::Succeeded),
+            error: task.filter(|_| state != TaskState::Succeeded).and_then(|id| engine.error_of_step(id)),
+            unavailable: None,
+        };
+        inputs.into_iter().map(convert).collect()
+    }
+}
+
+/// Returns an item as a command receives it: a string as it is, and anything else as JSON.
+pub(crate) fn item_text(item: &Value) -> String {
+    item.as_str().map_or_else(|| item.to_string(), str::to_owned)
+}

@@ -1,0 +1,69 @@
+//! The controller of runs: tasks without attempts, whose steps are further tasks. [`jobs::Run`] decides which steps start.
+//!
+//! ```text
+//!  queued ──locks free──▶ running ──all steps finished──▶ succeeded, failed
+//!    ▲                       └─cancel, timeout─▶ cancelling ──no step unfinished──▶ cancelled, timed_out
+//!    └── retry: the next round
+//! ```
+//!
+//! The log has the run's definition and the tasks of its steps. A new leader rebuilds everything else from these. ADR 23 has the
+//! rationale.
+//!
+//! **Invariant:** a run acts only on changes that were handed to the log in an earlier turn. Whichever prefix of the log survives,
+//! it contains the cause of each step and of the run's final state.
+//!
+//! **Invariant:** a run holds its locks, and counts as unfinished for its schedule, until all of its tasks have finished.
+
+mod configure;
+mod context;
+mod nodes;
+mod rounds;
+mod steps;
+#[cfg(test)]
+mod tests;
+mod views;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clock::Instant;
+use placement::Place;
+use proto::TaskId;
+use task_engine::RunClaim;
+use task_store::EventCursor;
+
+use self::nodes::Roster;
+
+pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
+pub use self::nodes::Health;
+pub use self::views::{archived_run, job_list};
+
+/// A run's position in the order of submission, and its ID.
+type Position = (u64, TaskId);
+
+/// The leader's in-memory state of jobs and runs.
+#[derive(Debug, Default)]
+pub struct Runs {
+    cursor: EventCursor,
+    active: BTreeMap<TaskId, Box<Active>>,
+    /// Runs that may be able to start, to create a task or to finish.
+    due: BTreeSet<Position>,
+    /// Runs that are advanced again at the next scan.
+    postponed: BTreeSet<Position>,
+    /// Tasks of steps whose outcomes have not been passed on to their runs.
+    ended: Vec<TaskId>,
+    /// Queued runs, by the key of the lock that they wait for.
+    parked: BTreeMap<String, BTreeSet<(Place, Position)>>,
+    /// Keys in `parked` that have been released.
+    released: BTreeSet<String>,
+    roster: Roster,
+    next_scan: Instant,
+}
+
+/// A run that has started and not finished.
+#[derive(Debug)]
+struct Active {
+    run: jobs::Run,
+    claim: RunClaim,
+    /// The reason why the run cannot create its next task, and the time at which that began.
+    obstacle: Option<(String, Instant)>,
+}

@@ -1,0 +1,189 @@
+//! Recovers runs, starts them once their locks are free, and begins the rounds of retries.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proto::task::TaskState;
+use proto::{NodeId, TaskId};
+use task_engine::{Annotation, Control, Definition, Engine, Now};
+use task_store::{EventCursor, Task, TaskEvent};
+
+use crate::nodes::Health;
+use crate::steps::{load_run, timeout_ms};
+use crate::{Active, Position, Runs};
+
+/// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
+const WORK_MAX: usize = 1_000;
+
+/// Interval between checks of absent nodes, of boots, and of runs that could not create a task.
+const SCAN_PAUSE: Duration = Duration::from_secs(1);
+
+impl Runs {
+    /// Rebuilds the active runs from the log. Each run is a step of `progress`.
+    pub fn recover(engine: &mut Control<'_>, now: Now, progress: &lifecycle::Progress) -> Self {
+        let mut runs = Self::default();
+        runs.roster.recover(engine.db());
+        let started = [TaskState::Running, TaskState::Cancelling].map(|it| engine.db().in_state_from(it, 0));
+        let ids = started.into_iter().flatten().filter(|task| task.run.is_some()).map(Task::id);
+        for id in ids.collect::<BTreeSet<_>>() {
+            progress.step();
+            runs.activate_run(engine, now, id);
+        }
+        runs
+    }
+
+    /// Returns the position up to which the controller has read events.
+    pub const fn cursor(&self) -> EventCursor {
+        self.cursor
+    }
+
+    /// Reads the new events. Call this before the engine's changes are written, so that a retry is stored with its round.
+    pub fn observe(&mut self, engine: &mut Control<'_>) {
+        let mut retried = Vec::new();
+        for event in engine.db().read_events(&mut self.cursor) {
+            match event {
+                TaskEvent::RunReady(id) => {
+                    self.due.extend(engine.db().get(*id).map(|run| (run.order(), *id)))
+                }
+                TaskEvent::RunRetried(id) => retried.push(*id),
+                TaskEvent::StepFinished(id) => self.ended.push(*id),
+                TaskEvent::LockReleased(key) if self.parked.contains_key(key) => {
+                    _ = self.released.insert(key.clone())
+                }
+                _ => {}
+            }
+        }
+        retried.into_iter().for_each(|id| self.next_round(engine, id));
+    }
+
+    /// Returns true if [`scan`](Self::scan) or [`advance`](Self::advance) has work.
+    pub fn is_due(&self, engine: &Engine, now: Now) -> bool {
+        let is_relevant = |event: &TaskEvent| match event {
+            TaskEvent::LockReleased(key) => self.parked.contains_key(key),
+            _ => matches!(event, TaskEvent::RunReady(_) | TaskEvent::StepFinished(_)),
+        };
+        !(self.due.is_empty() && self.ended.is_empty() && self.released.is_empty())
+            || self.next_scan <= now.at
+            || engine.db().peek_events(self.cursor).iter().any(is_relevant)
+    }
+
+    /// Checks the nodes and the postponed runs, once per second. Returns the health of the nodes, or `None` if no scan is due.
+    pub fn scan(&mut self, engine: &mut Control<'_>, now: Now) -> Option<Vec<(NodeId, Health)>> {
+        (self.next_scan <= now.at).then(|| {
+            self.next_scan = now.at + SCAN_PAUSE;
+            self.due.append(&mut self.postponed);
+            self.scan_nodes(engine, now)
+        })
+    }
+
+    /// Starts runs, creates the tasks of their steps, and finishes them. Call this only while this node is certainly the leader.
+    /// `room` is the number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
+    pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        self.observe(engine);
+        self.apply_outcomes(engine, now);
+        for key in std::mem::take(&mut self.released) {
+            self.start_parked(engine, now, &key);
+            self.observe(engine);
+        }
+        let (mut work, mut last) = (WORK_MAX, None);
+        while work > 0
+            && let Some(position) = self.next_due_run(last)
+        {
+            last = Some(position);
+            if !engine.db().is_unwritten(position.1) {
+                self.due.remove(&position);
+                work -= 1;
+                match engine.db().state_of(position.1) {
+                    Some(TaskState::Queued) => _ = self.try_start(engine, now, position),
+                    _ => self.advance_run(engine, now, position, room, &mut work),
+                }
+                // A finished run releases locks, which later runs must not take from those that have waited.
+                self.observe(engine);
+            }
+        }
+    }
+
+    fn next_due_run(&self, after: Option<Position>) -> Option<Position> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        self.due.range((after.map_or(Unbounded, Excluded), Unbounded)).next().copied()
+    }
+
+    /// Starts the runs that wait for a lock, in the order of the queue, until one has to wait for it again.
+    fn start_parked(&mut self, engine: &mut Control<'_>, now: Now, key: &str) {
+        while let Some((_, position)) = self.parked.get_mut(key).and_then(BTreeSet::pop_first) {
+            if self.try_start(engine, now, position).is_some_and(|awaited| awaited == key) {
+                return;
+            }
+        }
+        self.parked.remove(key);
+    }
+
+    /// Starts a queued run, or returns the key of the lock that it has to wait for.
+    fn try_start(&mut self, engine: &mut Control<'_>, now: Now, position: Position) -> Option<String> {
+        let id = position.1;
+        engine.db().get(id).filter(|task| task.state() == TaskState::Queued)?;
+        if engine.db().settings().paused().is_some() {
+            // The run's timeout must not begin while no step can start.
+            self.postponed.insert(position);
+            return None;
+        }
+        if engine.recheck_dependencies(now, id) {
+            return None;
+        }
+        let task = engine.db().get(id)?;
+        // A lock that was released in this turn goes to the runs that have waited for it.
+        let keys = engine.run_keys(task);
+        let contended = || keys.into_iter().find(|key| self.released.contains(key));
+        if let Some(key) = engine.run_lock(task).map(|lock| lock.key).or_else(contended) {
+            let place = engine.place(task);
+            self.parked.entry(key.clone()).or_default().insert((place, position));
+            return Some(key);
+        }
+        if engine.start_run(now, id) {
+            self.activate_run(engine, now, id);
+        }
+        None
+    }
+
+    /// Builds the in-memory state of a run that has started, under this or an earlier leader.
+    fn activate_run(&mut self, engine: &mut Control<'_>, now: Now, id: TaskId) {
+        let Some(task) = engine.db().get(id) else { return };
+        let run = load_run(engine, task);
+        let elapsed_ms = now.wall_ms.saturating_sub(task.started_ms().unwrap_or(now.wall_ms));
+        let deadline = timeout_ms(task, run.job())
+            .map(|ms| now.at + Duration::from_millis(ms.saturating_sub(elapsed_ms)));
+        for step in run.open().filter_map(|(step, _)| engine.db().get(step)) {
+            self.roster.watch(step);
+        }
+        self.due.insert((task.order(), id));
+        let claim = engine.claim_run(now, id, deadline);
+        self.active.insert(id, Box::new(Active { run, claim, obstacle: None }));
+        self.stop_steps(engine, now, id);
+    }
+
+    /// Begins the next round of a finished run that is being retried. The unsuccessful tasks no longer count, and neither does
+    /// anything downstream of them.
+    fn next_round(&mut self, engine: &mut Control<'_>, id: TaskId) {
+        let Some(task) = engine.db().get(id) else { return };
+        let Some(mut record) = task.run.as_deref().cloned() else { return };
+        if let Some(Definition { job, .. }) = engine.definition(id) {
+            let failed = engine
+                .db()
+                .steps_of(task)
+                .filter(|step| step.first_outcome() != TaskState::Succeeded || step.has_lost_result());
+            let failed = failed.filter_map(Task::step_of).filter(|step| step.round == record.round);
+            let names: BTreeSet<&str> = failed.map(|step| step.step.as_str()).collect();
+            let failed = (0..)
+                .zip(&job.steps)
+                .filter(|(_, step)| names.contains(step.name.as_str()))
+                .map(|(id, _)| id);
+            record.valid_from.resize(job.steps.len(), 0);
+            for step in jobs::descendants(&job, failed) {
+                record.valid_from[step] = record.round + 1;
+            }
+        }
+        (record.round, record.is_timed_out) = (record.round + 1, false);
+        self.prune_nodes(engine, id);
+        engine.annotate(id, Annotation::Round(record));
+    }
+}

@@ -1,0 +1,282 @@
+//! Jobs and runs as clients see them.
+
+use std::collections::BTreeMap;
+
+use jobs::{Run, StepId};
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::job::{JobList, JobName, JobView, RunQuery, RunSummary, RunView, StepState, StepTask, StepView};
+use proto::schedule::ScheduleName;
+use proto::task::TaskState;
+use task_engine::{Engine, Now, Reason, concurrency_key};
+use task_store::Task;
+use text::excerpt;
+
+use crate::Runs;
+use crate::context::item_text;
+use crate::steps::{load_run, progress, step_failure};
+
+/// Number of runs that a job lists.
+const RECENT_MAX: usize = 10;
+
+/// Number of schedules that a job lists.
+const SCHEDULES_MAX: usize = 20;
+
+/// Number of tasks that each step lists in a view of the whole run.
+const SAMPLE_MAX: usize = 20;
+
+/// Number of tasks in one view, which keeps it within a frame.
+const TASKS_MAX: usize = 1_000;
+
+/// Number of tasks that the archived record of a run lists. Further steps list a sample.
+const ARCHIVED_TASKS_MAX: usize = 10_000;
+
+/// Number of remaining nodes that a step lists.
+const NODES_MAX: usize = 100;
+
+/// Maximum length of an item in a view, in bytes.
+const ITEM_BYTES_MAX: usize = 128;
+
+/// Maximum length of a result in a view, in bytes.
+const RESULT_BYTES_MAX: usize = 512;
+
+impl Runs {
+    /// Returns a run with its steps.
+    ///
+    /// # Errors
+    /// No task or several tasks match `prefix`, the task is not a run, or it has no such step.
+    pub fn run_view(&self, engine: &Engine, prefix: &str, query: &RunQuery) -> Result<RunView, ApiError> {
+        let task = engine.db().find(prefix)?;
+        let Some(record) = &task.run else {
+            let message = format!(
+                "task {0} is not a run of a job or a task on all nodes; see taskd task show {0}",
+                task.id()
+            );
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        };
+        let loaded;
+        let run = match self.active.get(&task.id()) {
+            Some(active) => &active.run,
+            None => {
+                loaded = load_run(engine, task);
+                &loaded
+            }
+        };
+        let steps = &run.job().steps;
+        let selected = query.step.as_deref().map(|name| {
+            run.step_id(name).ok_or_else(|| {
+                let near = text::nearest(name, steps.iter().map(|step| step.name.as_str()));
+                let hint = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
+                ApiError::new(
+                    ApiErrorKind::NotFound,
+                    format!("run {} has no step {:?}{hint}", task.id(), excerpt(name, 64)),
+                )
+            })
+        });
+        let selected = selected.transpose()?;
+        let steps = (0..steps.len()).map(|step| {
+            let tasks = match selected {
+                Some(selected) if selected == step => run.tasks(step, query.offset).take(TASKS_MAX).collect(),
+                Some(_) => Vec::new(),
+                None => sample(run, step, sample_max(steps.len())),
+            };
+            step_view(engine, run, step, (record.round, is_stopped(task)), tasks)
+        });
+        let mut view = task.view(false);
+        let current = task.spec.rules().job.as_ref().and_then(|name| engine.job(name).ok());
+        if let Some(note) = view.note.as_mut().filter(|_| current.is_some_and(|job| job != run.job())) {
+            note.push_str(
+                "; the job has changed since this run began, and only a new run uses the new definition",
+            );
+        }
+        Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
+    }
+
+    /// Explains the state of a run that is queued or has started.
+    pub fn why_run(
+        &self,
+        engine: &Engine,
+        now: Now,
+        task: &Task,
+        why_step: impl FnOnce(&Task) -> String,
+    ) -> Reason {
+        let Some(active) = self.active.get(&task.id()) else { return why_run_waits(engine, now, task) };
+        let open = || active.run.open().filter_map(|(id, _)| engine.db().get(id));
+        let Some(step) = open().min_by_key(|step| step.order()) else {
+            return match &active.obstacle {
+                Some((obstacle, _)) => (
+                    format!("cannot create the next step: {obstacle}"),
+                    Some("taskd cluster status".to_owned()),
+                ),
+                None => ("the run is about to continue".to_owned(), None),
+            };
+        };
+        let name = step.spec.name.as_deref().unwrap_or_default();
+        // Neither the message of a failed attempt nor the queue keys are for every reader.
+        let why = if step.state() == TaskState::Retrying || step.spec.rules().keys.is_some() {
+            format!("task {} is {}", step.id(), step.state())
+        } else {
+            why_step(step)
+        };
+        let lead = match task.run.as_ref().is_some_and(|run| run.is_timed_out) {
+            true => "the run exceeded its timeout and is being stopped".to_owned(),
+            false if task.state() == TaskState::Cancelling => "the run is being cancelled".to_owned(),
+            false => format!("{} finished", progress(&active.run).message.unwrap_or_default()),
+        };
+        (format!("{lead}; {name}: {why}"), Some(format!("taskd job status {}", task.id())))
+    }
+}
+
+/// Returns all jobs, or the one with this name.
+///
+/// # Errors
+/// No job has this name.
+pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiError> {
+    only.map(|name| engine.job(name)).transpose()?;
+    let mut schedules: BTreeMap<&JobName, Vec<ScheduleName>> = BTreeMap::new();
+    for schedule in engine.db().schedules_after(None) {
+        let names = schedule.spec.task.rules().job.as_ref().map(|job| schedules.entry(job).or_default());
+        if let Some(names) = names.filter(|names| names.len() < SCHEDULES_MAX) {
+            names.push(schedule.name().clone());
+        }
+    }
+    let jobs = engine.jobs().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let jobs = jobs.map(|(name, job)| JobView {
+        name: name.clone(),
+        description: job.description.clone(),
+        params: job.params.clone(),
+        steps: job.steps.iter().map(jobs::outline).collect(),
+        timeout_ms: job.timeout_ms,
+        schedules: schedules.remove(name).unwrap_or_default(),
+        recent: engine.db().runs_of(name).take(RECENT_MAX).map(summary).collect(),
+    });
+    Ok(JobList { jobs: jobs.collect() })
+}
+
+/// Returns a finished run with as many of its steps' tasks as the archive stores.
+pub fn archived_run(engine: &Engine, task: &Task) -> RunView {
+    let (run, round) = (load_run(engine, task), task.run.as_ref().map_or(0, |record| record.round));
+    let count = run.job().steps.len();
+    let mut left = ARCHIVED_TASKS_MAX;
+    let steps = (0..count).map(|step| {
+        let mut tasks: Vec<_> = run.tasks(step, 0).take(left + 1).collect();
+        if tasks.len() > left {
+            tasks = sample(&run, step, left.max(sample_max(count)));
+            tasks.sort_unstable_by_key(|(index, ..)| *index);
+        }
+        left = left.saturating_sub(tasks.len());
+        step_view(engine, &run, step, (round, is_stopped(task)), tasks)
+    });
+    RunView { task: task.view(false), params: run.params().clone(), round, steps: steps.collect() }
+}
+
+fn step_view(
+    engine: &Engine,
+    run: &Run,
+    step: StepId,
+    (round, is_stopped): (u32, bool),
+    listed: Vec<(u32, TaskId, Option<TaskState>)>,
+) -> StepView {
+    let (state, counts) = (run.state(step, is_stopped), run.counts(step));
+    let all = run.tasks(step, 0).filter_map(|(_, id, _)| engine.db().get(id));
+    // The times of a resumed step cover its latest round, as those of the run do.
+    let is_current = move |task: &&Task| task.step_of().is_some_and(|of| of.round == round);
+    let is_resumed = all.clone().any(|task| is_current(&task));
+    let all = all.filter(move |task| !is_resumed || is_current(task));
+    let tasks = listed.into_iter().filter_map(|(index, id, end)| {
+        let task = engine.db().get(id)?;
+        let pinned = task.step_of().and_then(|of| of.node.clone());
+        Some(StepTask {
+            id,
+            index,
+            item: run.item(step, index).map(|item| excerpt(&item_text(item), ITEM_BYTES_MAX)),
+            node: pinned.or_else(|| task.attempts.last().map(|attempt| attempt.node.clone())),
+            state: end.unwrap_or(task.state()),
+            attempt_count: task.attempt_count,
+            submitted_ms: task.submitted_ms,
+            started_ms: first_start_ms(task),
+            finished_ms: task.finished_ms,
+            progress: task.progress().cloned(),
+            reason: end.filter(|end| *end != TaskState::Succeeded).map(|_| step_failure(task)),
+            result: engine.step_result(id).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
+        })
+    });
+    StepView {
+        step: jobs::outline(&run.job().steps[step]),
+        state,
+        total: run.total(step).unwrap_or(0),
+        running: counts.running,
+        succeeded: counts.succeeded,
+        failed: counts.failed,
+        started_ms: all.clone().filter_map(first_start_ms).min(),
+        finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
+        tasks: tasks.collect(),
+        remaining_nodes: run.remaining_nodes(step).take(NODES_MAX).cloned().collect(),
+    }
+}
+
+fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
+    if engine.db().settings().paused().is_some() {
+        return engine.why_unassigned(now, &task.spec, None);
+    }
+    let lock = engine.run_lock(task);
+    let Some((lock, holder)) =
+        lock.as_ref().and_then(|lock| Some((lock, engine.waiting().holders(&lock.key).next()?)))
+    else {
+        return ("the run is about to start".to_owned(), None);
+    };
+    let reason = match &task.spec.rules().job {
+        Some(job) if lock.key == concurrency_key(job) => {
+            format!(
+                "job {job} has reached its concurrency limit of {}; run {} is in progress",
+                lock.max, holder.task
+            )
+        }
+        _ if engine.overlap_lock(task).as_ref() == Some(lock) => {
+            format!("the run's schedule forbids overlapping runs, and task {} is running", holder.task)
+        }
+        _ => return engine.why_limited(&lock.key, lock.max),
+    };
+    (reason, Some(format!("taskd task why {}", holder.task)))
+}
+
+const fn is_stopped(run: &Task) -> bool {
+    matches!(run.state(), TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut)
+}
+
+/// Returns the number of tasks that each step lists in the view of a run with this many steps.
+fn sample_max(steps: usize) -> usize {
+    (TASKS_MAX / steps.max(1)).clamp(1, SAMPLE_MAX)
+}
+
+/// Returns up to `max` tasks of a step: the unsuccessful ones, then the unfinished ones, then the others.
+fn sample(run: &Run, step: StepId, max: usize) -> Vec<(u32, TaskId, Option<TaskState>)> {
+    let rank = |end: Option<TaskState>| match end {
+        Some(state) if state.is_failure() => 0,
+        None => 1,
+        Some(TaskState::Cancelled) => 2,
+        Some(_) => 3,
+    };
+    (0..4)
+        .flat_map(|wanted| run.tasks(step, 0).filter(move |(.., end)| rank(*end) == wanted))
+        .take(max)
+        .collect()
+}
+
+fn first_start_ms(task: &Task) -> Option<u64> {
+    task.attempts
+        .iter()
+        .find(|attempt| !task.never_started(attempt.number))
+        .map(|attempt| attempt.assigned_ms)
+}
+
+fn summary(run: &Task) -> RunSummary {
+    RunSummary {
+        id: run.id(),
+        state: run.state(),
+        owner: run.spec.owner.as_deref().map(str::to_owned),
+        submitted_ms: run.submitted_ms,
+        started_ms: run.started_ms(),
+        finished_ms: run.finished_ms,
+    }
+}

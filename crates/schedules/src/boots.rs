@@ -1,0 +1,76 @@
+//! `@reboot` schedules: one task on each matching node after each boot of its machine.
+//!
+//! The task's ID follows from the schedule, the node and the boot. Once the task has been handed to the log, an entry records the
+//! boot, so that the task is not created again after it has been purged.
+
+use placement::Need;
+use proto::placing::NODE_LABEL;
+use proto::runner::Boot;
+use proto::schedule::{Tick, TickEnd};
+use proto::{Incarnation, NodeId, ScheduleId};
+use task_engine::{Annotation, Control, Engine, Now};
+use task_store::{Owner, Schedule, boot_task};
+
+use crate::Schedules;
+use crate::ticks::tick_spec;
+
+/// Number of boots that one scan handles, so that other requests do not wait for long.
+const BOOTS_MAX: usize = 1_000;
+
+impl Schedules {
+    /// Creates the tasks for boots that `@reboot` schedules have not handled.
+    pub fn run_boot_schedules(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        let schedules = self.loaded.iter().filter(|(_, loaded)| loaded.ticks.is_reboot());
+        let schedules = schedules.filter_map(|(key, _)| engine.db().schedule_at(*key));
+        let due: Vec<_> =
+            schedules.flat_map(|schedule| new_boots(engine, schedule)).take(BOOTS_MAX).collect();
+        for (key, node, boot) in due {
+            let Some(schedule) = engine.db().schedule_at(key) else { continue };
+            let id = boot_task(schedule.id, &node, boot.id);
+            if schedule.paused || engine.db().state_of(id).is_some() {
+                if !engine.db().is_unwritten(id) {
+                    let name = entry_name(schedule.id, &node);
+                    engine.put_entry(Owner::Boots, &name, &boot.id);
+                }
+                continue;
+            }
+            let mut spec = tick_spec(schedule, boot.at_ms, false);
+            spec.labels.insert(NODE_LABEL.to_owned(), node.to_string());
+            spec.rules.iter_mut().for_each(|rules| rules.fan_out = None);
+            if engine.admit(room, &spec).is_ok() {
+                engine.create(now, id, spec);
+                engine.change_schedule(key, |schedule| {
+                    schedule.progress.last = Some(Tick { at_ms: boot.at_ms, end: TickEnd::Task(id) });
+                    schedule.progress.counts.tasks += 1;
+                });
+                // The next scan may come after the task has finished.
+                engine.annotate(id, Annotation::Retain(task_store::WAITER));
+            }
+        }
+    }
+}
+
+fn entry_name(schedule: ScheduleId, node: &NodeId) -> String {
+    format!("{schedule}/{node}")
+}
+
+/// Returns the matching nodes that have booted since the schedule was added, and for which it has not run.
+fn new_boots(engine: &Engine, schedule: &Schedule) -> Vec<(u128, NodeId, Boot)> {
+    let need = Need::of(&schedule.spec.task);
+    let nodes = engine.fleet().iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
+    let boots = nodes.filter_map(|(node, runner)| Some((node, runner.capacity.boot?)));
+    let is_new = |(node, boot): &(&NodeId, Boot)| {
+        boot.at_ms > schedule.created_ms
+            && engine.db().entry::<Incarnation>(Owner::Boots, &entry_name(schedule.id, node)) != Some(boot.id)
+    };
+    boots.filter(is_new).map(|(node, boot)| (schedule.key(), node.clone(), boot)).collect()
+}
+
+/// Deletes the recorded boots of a schedule that is being removed.
+pub(crate) fn remove_boots(engine: &mut Control<'_>, schedule: ScheduleId) {
+    let prefix = format!("{schedule}/");
+    let names = engine.db().entry_names(Owner::Boots).filter(|name| name.starts_with(&prefix));
+    for name in names.map(str::to_owned).collect::<Vec<_>>() {
+        engine.remove_entry(Owner::Boots, &name);
+    }
+}

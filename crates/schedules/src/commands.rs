@@ -1,0 +1,292 @@
+//! Commands that add, change, trigger and remove schedules.
+
+use cron::Ticks;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::schedule::{Origin, SCHEDULES_MAX, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec};
+use proto::{TaskId, level};
+use task_engine::{Annotation, Control, Engine, Now, invalid, log_full};
+use task_store::{Schedule, TaskEvent, record_bytes, rules_bytes, schedule_key};
+
+use crate::Schedules;
+use crate::boots::remove_boots;
+use crate::ticks::tick_spec;
+
+/// Number of milliseconds by which a schedule has to be ahead of the clock to be reported. Smaller differences between the clocks
+/// of leaders are normal.
+const AHEAD_MS: u64 = 60_000;
+
+type Response = Result<ScheduleDone, ApiError>;
+
+impl Schedules {
+    /// Adds, changes, triggers or removes a schedule. `room` is the number of bytes that new tasks may still occupy in the log,
+    /// and is reduced accordingly.
+    ///
+    /// # Errors
+    /// The command is invalid, or there is no room.
+    pub fn execute(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        command: ScheduleOrder,
+        room: &mut u64,
+    ) -> Response {
+        let key = schedule_key(command.name());
+        match command {
+            ScheduleOrder::Add { name, id, spec, replace } => {
+                self.add_schedule(engine, now, Schedule::new(name, id, *spec, now.wall_ms), replace, room)
+            }
+            ScheduleOrder::Pause(name) => {
+                // Ticks until now become tasks, as far as there is room. The others are skipped: a pause during a backlog
+                // is meant to end it.
+                self.flush_ticks(engine, now, key, room);
+                self.change_schedule(engine, now, &name, |schedule| {
+                    !std::mem::replace(&mut schedule.paused, true)
+                })
+            }
+            ScheduleOrder::Resume(name) => {
+                let ahead = engine.db().schedule_at(key).is_some_and(|schedule| self.is_ahead(now, schedule));
+                if ahead {
+                    self.disown_early_ticks(engine, now, key);
+                }
+                self.change_schedule(engine, now, &name, |schedule| {
+                    let resumes = std::mem::take(&mut schedule.paused) || ahead;
+                    if ahead {
+                        schedule.progress.until_ms = now.wall_ms;
+                    }
+                    if resumes {
+                        schedule.progress.skip_until(now.wall_ms);
+                    }
+                    resumes
+                })
+            }
+            ScheduleOrder::Remove(name) => {
+                let schedule = self.schedule_view(engine, now, &name)?;
+                self.remove_schedule(engine, key);
+                Ok(ScheduleDone { changed: true, schedule: Box::new(schedule), task: None })
+            }
+            ScheduleOrder::Trigger { name, task } => self.trigger(engine, now, &name, task, room),
+        }
+    }
+
+    /// Removes a schedule. Its tasks remain.
+    pub(crate) fn remove_schedule(&mut self, engine: &mut Control<'_>, key: u128) {
+        let Some((id, name)) = engine.db().schedule_at(key).map(|it| (it.id, it.name().clone())) else {
+            return;
+        };
+        self.unload_schedule(engine, key);
+        remove_boots(engine, id);
+        engine.publish(TaskEvent::ScheduleRemoved(name));
+        engine.remove_schedule(key);
+    }
+
+    fn add_schedule(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        new: Schedule,
+        replace: bool,
+        room: &mut u64,
+    ) -> Response {
+        let (name, ticks) = (new.name().clone(), check_schedule(engine, now, &new.spec)?);
+        // The owner does not count: a script that adds its schedules again may run as another user.
+        let unowned = |spec: &ScheduleSpec| {
+            let mut spec = spec.clone();
+            spec.task.owner = None;
+            spec
+        };
+        let before =
+            engine.db().schedule(&name).map(|schedule| unowned(&schedule.spec) == unowned(&new.spec));
+        match before {
+            Some(true) => return self.done(engine, now, &name, false, None),
+            Some(false) if !replace => {
+                return Err(ApiError::new(
+                    ApiErrorKind::Conflict,
+                    format!(
+                        "schedule {name} already exists with a different definition (see taskd \
+                         schedule show {name}); to replace it, add --replace"
+                    ),
+                ));
+            }
+            _ => {}
+        }
+        self.put_schedule(engine, now, new, &ticks, room)?;
+        self.done(engine, now, &name, true, None)
+    }
+
+    /// Adds a schedule, or replaces the one that has this name.
+    ///
+    /// # Errors
+    /// There is no room. Nothing was changed.
+    pub(crate) fn put_schedule(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        new: Schedule,
+        ticks: &Ticks,
+        room: &mut u64,
+    ) -> Result<(), ApiError> {
+        let key = schedule_key(new.name());
+        let before = engine.db().schedule_at(key).is_some();
+        if !before && engine.db().schedules_len() >= SCHEDULES_MAX {
+            return Err(ApiError::new(
+                ApiErrorKind::Full,
+                format!("the limit of {SCHEDULES_MAX} schedules has been reached; remove a schedule first"),
+            ));
+        }
+        if engine.db().get(TaskId::from_u128(key)).is_some() {
+            return Err(invalid(
+                "the storage key for this schedule name conflicts with a task ID; use another name",
+            ));
+        }
+        if !engine.admit_definition(room, schedule_bytes(&new.spec)) {
+            return Err(log_full());
+        }
+        if before {
+            // Ticks until now become tasks, as far as there is room.
+            self.flush_ticks(engine, now, key, room);
+            engine.change_schedule(key, |schedule| {
+                schedule.spec = new.spec;
+                schedule.progress.skip_until(now.wall_ms);
+                schedule.progress.offset_s = ticks.offset_s(schedule.progress.until_ms);
+            });
+        } else {
+            engine.insert_schedule(new);
+        }
+        self.load_schedule(engine, now, key);
+        Ok(())
+    }
+
+    pub(crate) fn change_schedule(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        name: &ScheduleName,
+        change: impl FnOnce(&mut Schedule) -> bool,
+    ) -> Response {
+        let key = schedule_key(name);
+        let mut schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?.clone();
+        let changed = change(&mut schedule);
+        if changed {
+            engine.change_schedule(key, |before| *before = schedule);
+            self.arm(engine, now, key);
+        }
+        self.done(engine, now, name, changed, None)
+    }
+
+    /// Returns true if the schedule has already handled future due times, because the clock of an earlier leader was fast.
+    pub(crate) fn is_ahead(&self, now: Now, schedule: &Schedule) -> bool {
+        let until_ms = schedule.progress.until_ms;
+        let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
+        // A lead of a single tick does not count: that tick has run and comes no more in any case.
+        until_ms > now.wall_ms.saturating_add(AHEAD_MS)
+            && loaded.ticks.next_after(now.wall_ms).is_some_and(|next| next < until_ms)
+    }
+
+    /// Changes the tasks that an earlier leader with a fast clock has created for future due times, so that no leader concludes
+    /// from these tasks that the times have come. The tasks keep their IDs, so that they are not created again.
+    fn disown_early_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
+        if let Some(loaded) = self.loaded.get_mut(&key) {
+            loaded.due_until_ms = 0;
+        }
+        let Some(schedule) = engine.db().schedule_at(key) else { return };
+        let is_early = |origin: &Origin| {
+            !origin.triggered && origin.schedule == *schedule.name() && origin.tick_ms > now.wall_ms
+        };
+        let early = engine.db().iter().filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
+        for id in early.map(|task| task.id()).collect::<Vec<_>>() {
+            engine.annotate(id, Annotation::Triggered);
+        }
+    }
+
+    /// Creates a task of the schedule immediately, no matter whether an earlier one still runs. This does not affect the schedule's
+    /// due times.
+    fn trigger(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        name: &ScheduleName,
+        id: TaskId,
+        room: &mut u64,
+    ) -> Response {
+        let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
+        if let Some(task) = engine.db().get(id) {
+            let ours = task.spec.origin.as_ref().is_some_and(|origin| origin.schedule == *name);
+            if ours {
+                return self.done(engine, now, name, false, Some(id));
+            }
+            return Err(invalid("the task ID is already in use; use a random ID"));
+        }
+        if engine.db().state_of(id).is_some() {
+            // A repeated request whose task has been purged since.
+            return self.done(engine, now, name, false, Some(id));
+        }
+        if engine.db().is_reserved(id) {
+            return Err(invalid("the task ID is reserved; use a random ID"));
+        }
+        let spec = tick_spec(schedule, now.wall_ms, true);
+        if let Some(waiting) = engine.db().waiting_duplicate(&spec) {
+            return self.done(engine, now, name, false, Some(waiting.id()));
+        }
+        engine.admit(room, &spec)?;
+        engine.create(now, id, spec);
+        self.done(engine, now, name, true, Some(id))
+    }
+
+    fn done(
+        &self,
+        engine: &Engine,
+        now: Now,
+        name: &ScheduleName,
+        changed: bool,
+        task: Option<TaskId>,
+    ) -> Response {
+        Ok(ScheduleDone { changed, schedule: Box::new(self.schedule_view(engine, now, name)?), task })
+    }
+}
+
+pub(crate) fn missing(name: &ScheduleName) -> ApiError {
+    ApiError::new(ApiErrorKind::NotFound, format!("schedule {name} not found; see taskd schedule list"))
+}
+
+/// Checks a schedule like a request to add it, and returns its ticks.
+fn check_schedule(engine: &Engine, now: Now, spec: &ScheduleSpec) -> Result<Ticks, ApiError> {
+    spec.check().map_err(invalid)?;
+    let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
+    check_schedule_task(engine, spec)?;
+    if engine.resolve_job(&spec.task)?.is_some() && ticks.is_reboot() {
+        return Err(invalid(
+            "a @reboot schedule runs a task on the node that has booted, so it cannot run a job",
+        ));
+    }
+    Ok(ticks)
+}
+
+/// Checks that every member that may become leader supports the schedule.
+pub(crate) fn check_schedule_level(engine: &Engine, spec: &ScheduleSpec) -> Result<(), ApiError> {
+    level::of_schedule(spec).map_or(Ok(()), |(level, what)| engine.require(level, what))
+}
+
+/// Checks the task of a schedule: whether this cluster can run it, and whether the schedule's record can hold it.
+pub fn check_schedule_task(engine: &Engine, spec: &ScheduleSpec) -> Result<(), ApiError> {
+    check_schedule_level(engine, spec)?;
+    engine.check_runnable(&spec.task)?;
+    engine.check_hook(&spec.task)?;
+    engine.check_capabilities(&spec.task)?;
+    if spec.task.origin.is_some() {
+        return Err(invalid("origin can be set only on tasks created by a schedule"));
+    }
+    let (bytes, max) = (spec.task.payload.len(), engine.settings().payload_inline_max);
+    if bytes > max {
+        return Err(invalid(format!(
+            "the payload is {bytes} bytes, but a schedule allows at most {max}; put the data on \
+                 shared storage and pass its path"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns an upper bound on the bytes that a schedule's record needs.
+pub fn schedule_bytes(spec: &ScheduleSpec) -> u64 {
+    let texts = spec.cron.len() + spec.zone.len() + spec.task.kind.len() + rules_bytes(&spec.task);
+    record_bytes(&spec.task) + (texts + spec.task.payload.len()) as u64
+}

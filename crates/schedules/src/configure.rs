@@ -1,0 +1,83 @@
+//! Reconciles schedules with the cluster configuration.
+
+use std::collections::BTreeMap;
+
+use cron::Ticks;
+use proto::ScheduleId;
+use proto::api::ApiError;
+use proto::config::PlannedSchedule;
+use proto::schedule::{ScheduleName, ScheduleOrder, ScheduleSpec};
+use proto::task::ExecPayload;
+use task_engine::{Control, Now, invalid};
+use task_store::{Schedule, schedule_key};
+
+use crate::Schedules;
+use crate::commands::check_schedule_level;
+
+impl Schedules {
+    /// Removes schedules that came with the configuration and are not in it any more.
+    pub fn remove_schedules_except(
+        &mut self,
+        engine: &mut Control<'_>,
+        planned: &BTreeMap<ScheduleName, PlannedSchedule>,
+    ) {
+        let all = engine.db().schedules_after(None);
+        let gone = all.filter(|schedule| schedule.configured && !planned.contains_key(schedule.name()));
+        for key in gone.map(Schedule::key).collect::<Vec<_>>() {
+            self.remove_schedule(engine, key);
+        }
+    }
+
+    /// Adds or changes a schedule of the configuration. One that is as planned keeps everything, its owner too. Returns true if
+    /// something has changed.
+    pub fn reconcile_schedule(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        name: &ScheduleName,
+        planned: PlannedSchedule,
+        owner: Option<&str>,
+        room: &mut u64,
+    ) -> Result<bool, ApiError> {
+        let PlannedSchedule { mut spec, paused } = planned;
+        let key = schedule_key(name);
+        let mut changed = false;
+        if engine.db().schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
+            // Whether a node runs the kind was checked before the revision was committed. It may be away now.
+            spec.check().map_err(invalid)?;
+            check_schedule_level(engine, &spec)?;
+            let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
+            spec.task.owner = owner.map(Into::into);
+            let id = ScheduleId::from_u128(engine.random_id());
+            self.put_schedule(engine, now, Schedule::new(name.clone(), id, spec, now.wall_ms), &ticks, room)?;
+            changed = true;
+        }
+        if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.configured) {
+            engine.change_schedule(key, |schedule| schedule.configured = true);
+            changed = true;
+        }
+        let is_paused = engine.db().schedule_at(key).is_some_and(|schedule| schedule.paused);
+        let command = match paused.filter(|paused| *paused != is_paused) {
+            Some(true) => ScheduleOrder::Pause(name.clone()),
+            Some(false) => ScheduleOrder::Resume(name.clone()),
+            None => return Ok(changed),
+        };
+        self.execute(engine, now, command, room).map(|_| true)
+    }
+}
+
+/// Returns true if two descriptions of a schedule mean the same. Their owners do not count, nor how a command's payload is spelled:
+/// programs write its JSON in their own ways.
+pub fn is_same(one: &ScheduleSpec, other: &ScheduleSpec) -> bool {
+    let plain = |spec: &ScheduleSpec| {
+        let mut spec = spec.clone();
+        spec.task.owner = None;
+        let payload = std::mem::take(&mut spec.task.payload);
+        let rules = spec.task.rules().clone();
+        spec.task.rules = None;
+        let command =
+            serde_json::from_slice::<ExecPayload>(&payload).ok().filter(|_| spec.task.kind == "exec");
+        (spec, rules, command.ok_or(payload))
+    };
+    plain(one) == plain(other)
+}

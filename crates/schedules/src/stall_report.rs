@@ -1,0 +1,90 @@
+//! Descriptions of stalled schedules, each with its cause and hint.
+
+use std::time::Duration;
+
+use proto::finding::{Finding, finding};
+use task_engine::{Engine, Now, bounded};
+use task_store::Schedule;
+
+use crate::Schedules;
+use crate::stalls::{StallCause, assigned_ms, run_spec};
+
+impl Schedules {
+    /// Explains why the runs of a stalled schedule do not start. Returns `None` for any other schedule.
+    pub fn describe_stall(&self, engine: &Engine, now: Now, schedule: &Schedule) -> Option<Finding> {
+        self.reported_stall(engine, now, schedule)?;
+        let (cause, run) = self.stall(engine, now, schedule)?;
+        let name = schedule.name();
+        let (problem, hint) = match (cause, run) {
+            (StallCause::NoNode, Some(task)) if let Some(of) = task.step_of() => {
+                let (reason, hint) = engine.why_no_node(now, &task.spec);
+                let change = format!(
+                    "if the requirements are wrong, correct the job and run taskd task cancel {}",
+                    of.run
+                );
+                (format!("step {}: {reason}", of.step), format!("{hint}; {change}"))
+            }
+            (StallCause::NoNode, run) => {
+                let spec = run.map_or_else(|| run_spec(schedule), |run| run.spec.clone());
+                let (reason, hint) = engine.why_no_node(now, &spec);
+                let change = format!(
+                    "if the requirements are wrong, replace the schedule and cancel its queued runs with taskd task cancel \
+                     --schedule {name} --state queued"
+                );
+                (reason, format!("{hint}; {change}"))
+            }
+            (StallCause::Hung, Some(run)) => {
+                let minutes =
+                    Duration::from_millis(now.wall_ms.saturating_sub(assigned_ms(run))).as_secs() / 60;
+                let (id, skipped) = (run.id(), self.ticks_skipped(engine, schedule));
+                (
+                    format!(
+                        "{skipped} runs were skipped because task {id} has been running for {minutes} min"
+                    ),
+                    format!(
+                        "if the task is hung, run taskd task cancel {id}; set the schedule's \
+                         --run-timeout to more than its longest expected run time"
+                    ),
+                )
+            }
+            (StallCause::Expired, _) => (
+                "runs are timing out in the queue or being replaced while waiting for a slot or a lock"
+                    .to_owned(),
+                format!(
+                    "free or add slots (taskd task list --state running), or raise the schedule's --priority or \
+                     --queue-timeout; then run taskd schedule trigger {name}"
+                ),
+            ),
+            (StallCause::Waiting, Some(run)) => {
+                let minutes =
+                    Duration::from_millis(now.wall_ms.saturating_sub(run.waits_since_ms())).as_secs() / 60;
+                (
+                    format!(
+                        "task {} has been waiting for a slot, a lock or a quota for {minutes} min",
+                        run.id()
+                    ),
+                    format!(
+                        "run taskd task why {} for details; cancel hung tasks, add slots, or raise \
+                         the schedule's --priority",
+                        run.id()
+                    ),
+                )
+            }
+            _ => {
+                let hint = if self.loaded.contains_key(&schedule.key()) {
+                    "cancel queued tasks, or raise the limit that was reached"
+                } else {
+                    "replace the schedule with a valid expression and time zone"
+                };
+                (self.errors.get(&schedule.key())?.clone(), hint.to_owned())
+            }
+        };
+        Some(finding(bounded(problem), Some(hint), None))
+    }
+
+    /// Returns the description of a stalled schedule as one sentence.
+    pub(crate) fn stall_message(&self, engine: &Engine, now: Now, schedule: &Schedule) -> Option<String> {
+        let Finding { problem, remedy: hint, .. } = self.describe_stall(engine, now, schedule)?;
+        Some(format!("stalled: {problem}; hint: {}", hint.unwrap_or_default()))
+    }
+}

@@ -1,0 +1,307 @@
+//! Ticks of schedules. Each becomes one task, or is skipped for a recorded reason.
+
+use std::time::Duration;
+
+use proto::TaskId;
+use proto::notify::Event;
+use proto::schedule::{Misfire, Origin, Overlap, TickEnd};
+use proto::task::{Condition, Dependency, TaskSpec};
+use task_engine::{Control, Engine, Now};
+use task_store::{MissedTicks, Schedule, ScheduleProgress, TaskEvent, tick_task};
+
+use crate::{Loaded, Schedules};
+
+/// Number of due times of one schedule that are handled in one turn.
+const TICKS_MAX: usize = 1_000;
+
+/// Number of tasks that all schedules together may create in one turn.
+const TASKS_MAX: usize = 2_048;
+
+/// Number of due times of all schedules together that are examined in one turn. This takes some tens of milliseconds.
+const CHECKS_MAX: usize = 10_000;
+
+/// Effort of the search for the newest of many missed due times. It counts like this number of examined due times.
+const NEWEST_CHECKS: usize = 64;
+
+/// Number of missed due times of one schedule that are counted one by one. Of the rest, only the newest is examined.
+const MISSED_COUNTED: usize = 100;
+
+/// Number of consecutive missed due times for which tasks are created late. If a schedule has missed more, an operator has to
+/// decide what to do.
+const CATCH_UP_MAX: u32 = 10_000;
+
+/// Pause before a schedule tries again to create a task for which there was no room.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+
+/// How much work the schedules may still do in one turn, so that other requests do not wait for long.
+#[derive(Debug)]
+struct Budget {
+    tasks: usize,
+    checks: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { tasks: TASKS_MAX, checks: CHECKS_MAX }
+    }
+}
+
+impl Budget {
+    const fn is_spent(&self) -> bool {
+        self.tasks == 0 || self.checks == 0
+    }
+}
+
+/// What is left to do for a schedule after a round in which its due times were handled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// Nothing, until its next due time comes.
+    Done,
+    /// Further due times have already come.
+    More,
+    /// A task could not be created because there was no room, so it has to be tried again.
+    Stuck,
+}
+
+impl Schedules {
+    /// Creates the tasks of all schedules that are due. Call this only while this node is certainly the leader. `room` is the
+    /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
+    pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        let mut budget = Budget::default();
+        let mut again = Vec::new();
+        while !budget.is_spent()
+            && let Some(key) = self.due.pop_first()
+        {
+            if self.decide(engine, now, key, room, &mut budget) == Turn::More {
+                again.push(key);
+            }
+        }
+        self.due.extend(again);
+    }
+
+    /// Creates the tasks of a schedule that are due, because the schedule is about to be changed.
+    pub(crate) fn flush_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128, room: &mut u64) {
+        if engine.db().schedule_at(key).is_some_and(|schedule| !schedule.paused) {
+            self.decide(engine, now, key, room, &mut Budget::default());
+        }
+    }
+
+    /// Decides for each due time of a schedule, oldest first, whether to create a task.
+    fn decide(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        key: u128,
+        room: &mut u64,
+        budget: &mut Budget,
+    ) -> Turn {
+        // Taken out of the map, so that it can be read while tasks are created.
+        let Some(loaded) = self.loaded.remove(&key) else { return Turn::Done };
+        let Some(schedule) = engine.db().schedule_at(key).filter(|schedule| !schedule.paused) else {
+            self.loaded.insert(key, loaded);
+            return Turn::Done;
+        };
+        let before = schedule.progress;
+        let mut progress = before;
+        let turn = decide_ticks(engine, now, key, &loaded, &mut progress, room, budget);
+        if progress != before {
+            progress.offset_s = loaded.ticks.offset_s(progress.until_ms);
+        }
+        self.loaded.insert(key, loaded);
+        if progress != before {
+            engine.change_schedule(key, |schedule| schedule.progress = progress);
+            report_skipped(engine, key, before, progress);
+        }
+        match turn {
+            Turn::Done => self.arm(engine, now, key),
+            Turn::More => {}
+            Turn::Stuck => {
+                let why = "cannot create the task: the queue is full, the quota for its kind is exhausted (see \
+                     taskd quota list), or the task log budget is exhausted";
+                if self.errors.insert(key, why.to_owned()).is_none() {
+                    report_ticks(engine, key, Event::Late, 1, None, why);
+                }
+                self.set_tick(key, Some(now.at + TRY_AGAIN));
+            }
+        }
+        turn
+    }
+
+    /// Returns true if an earlier leader has created tasks that are not recorded in their schedules yet. As long as this is so,
+    /// no finished task may be purged, because it would be created again.
+    pub fn has_pending_ticks(&self, engine: &Engine) -> bool {
+        let undecided = |(key, loaded): (&u128, &Loaded)| {
+            let until = engine.db().schedule_at(*key).map_or(u64::MAX, |schedule| schedule.progress.until_ms);
+            loaded.due_until_ms > until
+        };
+        self.loaded.iter().any(undecided)
+    }
+}
+
+/// Reports the ticks that were skipped between two states of a schedule.
+fn report_skipped(engine: &mut Control<'_>, key: u128, before: ScheduleProgress, after: ScheduleProgress) {
+    let missed = after.counts.missed - before.counts.missed;
+    let reason = "a run was skipped because it could not be created within the misfire grace period";
+    report_ticks(engine, key, Event::Missed, missed, None, reason);
+    let run = engine.db().schedule_at(key).and_then(|schedule| engine.db().unfinished_run(schedule.name()));
+    let reason = "a run was skipped because the previous run had not finished";
+    report_ticks(engine, key, Event::Missed, after.counts.overlapped - before.counts.overlapped, run, reason);
+}
+
+fn decide_ticks(
+    engine: &mut Control<'_>,
+    now: Now,
+    key: u128,
+    loaded: &Loaded,
+    progress: &mut ScheduleProgress,
+    room: &mut u64,
+    budget: &mut Budget,
+) -> Turn {
+    let Some(schedule) = engine.db().schedule_at(key) else { return Turn::Done };
+    let (id, spec) = (schedule.id, &schedule.spec);
+    let ticks = &loaded.ticks;
+    let due_until_ms = now.wall_ms.max(loaded.due_until_ms);
+    let (misfire, grace_ms) = (spec.misfire, spec.misfire_grace_ms);
+    let late_before_ms = now.wall_ms.saturating_sub(grace_ms);
+    let is_late = |tick: u64| tick < late_before_ms;
+    let mut uncounted = MISSED_COUNTED;
+    for _ in 0..TICKS_MAX {
+        let next = ticks.next_after(progress.until_ms).filter(|tick| *tick <= due_until_ms);
+        let Some(tick) = next else { return Turn::Done };
+        if budget.is_spent() {
+            return Turn::More;
+        }
+        budget.checks = budget.checks.saturating_sub(1);
+        let late = is_late(tick);
+        // A task that an earlier leader has created counts, however late its tick is by now.
+        let exists = engine.db().state_of(tick_task(id, tick)).is_some();
+        let runs = !late
+            || exists
+            || match misfire {
+                Misfire::Skip => false,
+                Misfire::Once => !ticks.next_after(tick).is_some_and(is_late),
+                Misfire::All => progress.made_good < CATCH_UP_MAX,
+            };
+        if runs {
+            let Some(end) = create_for_tick(engine, now, key, tick, progress, room, budget) else {
+                return Turn::Stuck;
+            };
+            progress.made_good = if late { progress.made_good + u32::from(!exists) } else { 0 };
+            progress.decided(tick, end);
+            continue;
+        }
+        progress.decided(tick, TickEnd::Missed);
+        uncounted = uncounted.saturating_sub(1);
+        // Ticks whose tasks an earlier leader may have created are not skipped.
+        if uncounted == 0 && progress.until_ms >= loaded.due_until_ms {
+            // The other missed ticks need not be examined one by one.
+            uncounted = MISSED_COUNTED;
+            budget.checks = budget.checks.saturating_sub(NEWEST_CHECKS);
+            match ticks.newest_between(progress.until_ms, late_before_ms) {
+                Some(newest) if misfire == Misfire::Once => progress.until_ms = newest - 1,
+                Some(newest) => progress.decided(newest, TickEnd::Missed),
+                None => {}
+            }
+        }
+    }
+    Turn::More
+}
+
+/// Creates the task for a due time of the schedule. No task is created if it already exists, if a task with its unique
+/// key is waiting, or if another run is unfinished and the schedule forbids overlaps. Returns what was done, or none if there
+/// was no room.
+fn create_for_tick(
+    engine: &mut Control<'_>,
+    now: Now,
+    key: u128,
+    tick_ms: u64,
+    progress: &mut ScheduleProgress,
+    room: &mut u64,
+    budget: &mut Budget,
+) -> Option<TickEnd> {
+    let schedule = engine.db().schedule_at(key)?;
+    let id = tick_task(schedule.id, tick_ms);
+    let known = engine.db().state_of(id).is_some();
+    let overlap = schedule.spec.overlap;
+    if overlap == Overlap::Forbid
+        && !known
+        && let Some(run) = engine.db().unfinished_run(schedule.name())
+    {
+        return Some(TickEnd::Overlapped(run));
+    }
+    let before = progress.last_task.filter(|task| overlap == Overlap::Replace && *task != id);
+    let busy = before.map(|task| unfinished_chain(engine, task)).unwrap_or_default();
+    let running = busy.last().copied();
+    if !known {
+        let mut spec = tick_spec(schedule, tick_ms, false);
+        if !busy.is_empty() {
+            let after = busy.iter().map(|task| Dependency { task: *task, on: Condition::Always });
+            spec.rules.get_or_insert_default().after.extend(after);
+        }
+        if let Some(waiting) = engine.db().waiting_duplicate(&spec) {
+            return Some(TickEnd::Overlapped(waiting.id()));
+        }
+        engine.admit(room, &spec).ok()?;
+        budget.tasks = budget.tasks.saturating_sub(1);
+        engine.create(now, id, spec);
+    }
+    if let Some(run) = running.filter(|run| engine.db().get(*run).is_some_and(|run| !run.state().is_final()))
+    {
+        report_ticks(
+            engine,
+            key,
+            Event::Missed,
+            1,
+            Some(run),
+            "a run was cancelled because it had not finished when the next one was due",
+        );
+    }
+    // Repeated if an earlier leader has created the task, since its request to cancel the other may be lost.
+    if let Some(running) = running
+        && let Err(error) = engine.cancel(now, running)
+    {
+        tracing::warn!(target: "dispatcher::schedules::ticks", task = %running, %error, "cannot cancel the previous run of the schedule");
+    }
+    progress.last_task = Some(id);
+    progress.skipped_for_it = 0;
+    Some(TickEnd::Task(id))
+}
+
+/// Returns the task and the tasks on which it depends, as far as they have not finished. The task itself comes last.
+fn unfinished_chain(engine: &Engine, id: TaskId) -> Vec<TaskId> {
+    let Some(task) = engine.db().get(id) else { return Vec::new() };
+    let runs = |id: &TaskId| engine.db().get(*id).is_some_and(|task| !task.state().is_final());
+    if !task.state().is_final() {
+        let awaited = task.waits_for.iter().map(|dependency| dependency.task);
+        awaited.filter(|it| *it != id).chain([id]).collect()
+    } else if task.attempt_count == 0 {
+        // The task was cancelled before it began, while its dependencies may still run.
+        task.spec.rules().after.iter().map(|dependency| dependency.task).filter(runs).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+/// Returns the task to create for a due time of the schedule. `triggered` is true if a user has triggered the task instead.
+pub(crate) fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> TaskSpec {
+    let mut spec = schedule.spec.task.clone();
+    spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));
+    spec.origin = Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered }));
+    spec
+}
+
+/// Reports `count` ticks of the schedule with this key. `task` is the run that caused the event, if any.
+fn report_ticks(
+    engine: &mut Control<'_>,
+    key: u128,
+    event: Event,
+    count: u64,
+    task: Option<TaskId>,
+    reason: &'static str,
+) {
+    if let Some(stored) = engine.db().schedule_at(key).filter(|_| count > 0) {
+        let (schedule, spec) = (stored.name().clone(), stored.spec.task.clone());
+        let ticks = MissedTicks { schedule, spec, event, count, task, reason };
+        engine.publish(TaskEvent::TicksMissed(Box::new(ticks)));
+    }
+}

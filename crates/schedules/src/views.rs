@@ -1,0 +1,158 @@
+//! Schedules as clients see them.
+
+use proto::FRAME_BYTES_MAX;
+use proto::api::ApiError;
+use proto::schedule::{
+    RECENT_MAX, RecentRun, ScheduleName, SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead, TickEnd,
+};
+use proto::task::{TaskSpec, TaskState};
+use task_engine::{Engine, Now};
+use task_store::{Schedule, Task};
+
+use crate::Schedules;
+use crate::commands::{missing, schedule_bytes};
+use crate::stalls::{RUNS_MAX, waiting_runs};
+
+/// Number of future due times that are shown for one schedule.
+const SHOWN: usize = 5;
+
+/// Number of past runs that are shown for one schedule.
+const RUNS_SHOWN: usize = 100;
+
+impl Schedules {
+    /// Returns a schedule with its payload, its next due times and its past runs.
+    ///
+    /// # Errors
+    /// There is no schedule with this name.
+    pub fn schedule_view(
+        &self,
+        engine: &Engine,
+        now: Now,
+        name: &ScheduleName,
+    ) -> Result<ScheduleView, ApiError> {
+        let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
+        let mut view = self.view_of(engine, now, schedule);
+        view.spec.task.payload.clone_from(&schedule.spec.task.payload);
+        view.runs = engine.db().last_runs(name).take(RUNS_SHOWN).filter_map(Task::as_run).collect();
+        if let Some(loaded) = self.loaded.get(&schedule.key()) {
+            while let Some(next) = view.next_ms.last().and_then(|last| loaded.ticks.next_after(*last))
+                && view.next_ms.len() < SHOWN
+            {
+                view.next_ms.push(next);
+            }
+        }
+        Ok(view)
+    }
+
+    /// Returns as many schedules as fit into one response, in the order of their names. The page starts after the name `after`, or
+    /// with the first schedule.
+    pub fn schedule_page(&self, engine: &Engine, now: Now, after: Option<&ScheduleName>) -> SchedulePage {
+        // Names of the fields, numbers and recent runs, excluding the texts.
+        const VIEW: u64 = 800 + 60 * RECENT_MAX as u64;
+        let mut left = FRAME_BYTES_MAX as u64 / 2;
+        let mut schedules = Vec::new();
+        for schedule in engine.db().schedules_after(after) {
+            let view = self.view_of(engine, now, schedule);
+            let trouble = view.trouble.as_ref().map_or(0, String::len) as u64;
+            let bytes =
+                VIEW + trouble + schedule_bytes(&schedule.spec) - schedule.spec.task.payload.len() as u64;
+            let Some(rest) = left.checked_sub(bytes) else { break };
+            left = rest;
+            schedules.push(view);
+        }
+        SchedulePage { schedules, total: engine.db().schedules_len() as u64 }
+    }
+
+    /// Returns a schedule as users see it, without its payload and past runs, and with only the next due time.
+    fn view_of(&self, engine: &Engine, now: Now, schedule: &Schedule) -> ScheduleView {
+        let key = schedule.key();
+        let Schedule { id, spec, created_ms, paused, progress, configured, .. } = schedule;
+        let name = schedule.name();
+        let loaded = self.loaded.get(&key);
+        let ahead = self.is_ahead(now, schedule).then(|| {
+            format!(
+                "suspended until {}: a former leader's clock was ahead, so runs up to that time were \
+                 already processed. To resume now, run `taskd schedule resume {name}`; runs that started \
+                 early are not repeated",
+                cron::rfc3339(progress.until_ms)
+            )
+        });
+        let last_task = progress.last.and_then(|tick| match tick.end {
+            TickEnd::Task(task) => engine.db().get(task),
+            TickEnd::Overlapped(_) | TickEnd::Missed => None,
+        });
+        ScheduleView {
+            name: name.clone(),
+            id: *id,
+            revision: schedule.revision(),
+            spec: without_payload(spec),
+            paused: *paused,
+            configured: *configured,
+            created_ms: *created_ms,
+            last: progress.last,
+            last_state: last_task.map(|task| task.state()),
+            next_ms: loaded.and_then(|loaded| loaded.next_ms).into_iter().collect(),
+            counts: progress.counts,
+            trouble: self
+                .stall_message(engine, now, schedule)
+                .or_else(|| self.errors.get(&key).cloned())
+                .or(ahead),
+            zone_data: Some(cron::zone_data().to_owned()),
+            runs: Vec::new(),
+            recent: recent_runs(engine, name),
+        }
+    }
+
+    /// Returns a summary of the schedules that create no tasks for now, because the clock of an earlier leader was fast. None if
+    /// there are no such schedules.
+    pub fn schedules_ahead(&self, engine: &Engine, now: Now) -> Option<SchedulesAhead> {
+        let all = engine.db().schedules_after(None);
+        let mut ahead = all.filter(|schedule| !schedule.paused && self.is_ahead(now, schedule));
+        let first = ahead.next()?;
+        let (count, until_ms) = ahead.fold((1, first.progress.until_ms), |(count, until_ms), schedule| {
+            (count + 1, until_ms.max(schedule.progress.until_ms))
+        });
+        Some(SchedulesAhead { first: first.name().clone(), count, until_ms })
+    }
+
+    /// Returns how many ticks of the schedule have failed or were skipped since the last success. Waiting runs count only while
+    /// the schedule is stalled, because a short queue is normal.
+    pub fn ticks_since_success(&self, engine: &Engine, now: Now, schedule: &Schedule) -> u64 {
+        let progress = &schedule.progress;
+        let runs = engine.db().last_runs(schedule.name()).take(RUNS_MAX);
+        let failed = runs.take_while(|run| run.state() != TaskState::Succeeded).count() as u64;
+        // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
+        let skipped = self.ticks_skipped(engine, schedule);
+        let stalled = self.reported_stall(engine, now, schedule);
+        let waiting = stalled.map_or(0, |_| waiting_runs(engine, schedule.name()).count() as u64);
+        let missed = progress.last.is_some_and(|tick| tick.end == proto::schedule::TickEnd::Missed);
+        failed + skipped + waiting + u64::from(missed)
+    }
+}
+
+fn recent_runs(engine: &Engine, name: &ScheduleName) -> Vec<RecentRun> {
+    let mut recent: Vec<_> =
+        engine.db().last_runs(name).take(RECENT_MAX).filter_map(Task::as_recent_run).collect();
+    recent.reverse();
+    recent
+}
+
+fn without_payload(spec: &ScheduleSpec) -> ScheduleSpec {
+    let task = &spec.task;
+    ScheduleSpec {
+        cron: spec.cron.clone(),
+        zone: spec.zone.clone(),
+        task: TaskSpec {
+            payload: Vec::new(),
+            kind: task.kind.clone(),
+            name: task.name.clone(),
+            labels: task.labels.clone(),
+            idempotency_key: None,
+            rules: task.rules.clone(),
+            origin: None,
+            owner: task.owner.clone(),
+            ..*task
+        },
+        ..*spec
+    }
+}

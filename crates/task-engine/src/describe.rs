@@ -1,0 +1,138 @@
+//! Descriptions of tasks and of operator commands, for users.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use placement::Now;
+use proto::operate::Said;
+use proto::task::{AttemptEnd, ExecPayload, TaskState};
+use task_store::Task;
+
+/// Maximum length of a task's name in a sentence, in bytes.
+const NAME_BYTES_MAX: usize = 80;
+
+/// Upper bound on the length of a cause, in bytes, because it can quote a task's requirements.
+const TEXT_BYTES_MAX: usize = 500;
+
+/// An explanation, and optionally a command or hint that resolves it.
+pub type Reason = (String, Option<String>);
+
+/// Explains why a finished task ended in its state. The second text is the command that queues the task again, if it did not
+/// succeed.
+pub fn why_finished(task: &Task) -> (String, Option<String>) {
+    let end = last_end(task);
+    let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
+    if let Some(note) = &task.note {
+        return (note.to_string(), retry);
+    }
+    match task.state() {
+        TaskState::Succeeded if task.has_lost_result() => {
+            ("the task succeeded, but the task log had no room for its result".to_owned(), retry)
+        }
+        TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
+        TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
+        TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),
+        TaskState::Dead => (
+            format!(
+                "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
+                task.failed, task.lost
+            ),
+            retry,
+        ),
+        TaskState::Lost => {
+            (format!("the task's node was lost, and its on-lost policy is fail ({end})"), retry)
+        }
+        TaskState::TimedOut => {
+            let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
+            let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };
+            (format!("the last attempt exceeded the {timeout} timeout"), retry)
+        }
+        _ if task.spec.retries.max > 0 => {
+            (format!("the attempt failed with a non-retryable error ({end})"), retry)
+        }
+        _ if matches!(latest_end(task), Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. })) => {
+            (format!("the attempt {end}; no retries are configured"), retry)
+        }
+        _ => (format!("the attempt failed ({end}), and no retries are configured"), retry),
+    }
+}
+
+/// Returns a clause on the leftover processes of the task's newest attempt; empty if none were killed.
+pub fn leftovers_clause(task: &Task) -> String {
+    let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());
+    leftovers
+        .map(|leftovers| format!("; taskd {leftovers} after the main process exited"))
+        .unwrap_or_default()
+}
+
+/// Describes the result of the newest attempt of the task that has ended.
+pub fn last_end(task: &Task) -> String {
+    latest_end(task).map_or_else(|| "unknown".to_owned(), ToString::to_string)
+}
+
+fn latest_end(task: &Task) -> Option<&AttemptEnd> {
+    task.attempts.iter().rev().find_map(|attempt| attempt.end.as_ref())
+}
+
+/// Describes who issued a command, when and why, as part of a sentence.
+pub fn attribution(now: Now, said: &Said) -> String {
+    let by = said.by.as_deref().map_or_else(String::new, |by| format!("by {by} "));
+    let seconds = Duration::from_millis(now.wall_ms.saturating_sub(said.at_ms)).as_secs();
+    let ago = match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
+    };
+    let reason = said.reason.as_deref().map_or_else(String::new, |reason| format!(" ({reason})"));
+    format!("{by}{ago} ago{reason}")
+}
+
+/// Returns who issued a command and why, as the end of a sentence: " by ada (new disk)".
+pub fn by_clause(said: &Said) -> String {
+    let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    by + &reason
+}
+
+/// Returns the name by which people know a task: its own, that of its schedule or of its program, or its kind.
+pub fn label(task: &Task) -> String {
+    let spec = &task.spec;
+    // A schedule names its tasks after itself and their time, which is shown next to the sentence anyway.
+    if let Some(schedule) = spec.origin.as_ref().map(|origin| origin.schedule.as_str())
+        && spec
+            .name
+            .as_deref()
+            .and_then(|name| name.strip_prefix(schedule))
+            .is_some_and(|at| at.starts_with('@'))
+    {
+        return schedule.to_owned();
+    }
+    let name = spec.name.as_deref().filter(|name| !name.is_empty()).map(Cow::Borrowed);
+    let program = || {
+        let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).ok()?;
+        let program = payload.argv.into_iter().next()?;
+        let name = program.rsplit('/').next().filter(|name| !name.is_empty())?;
+        Some(Cow::Owned(name.to_owned()))
+    };
+    let name = name.or_else(|| (spec.kind == "exec").then(program).flatten());
+    let name = name.unwrap_or(Cow::Borrowed(&spec.kind));
+    let end = name.floor_char_boundary(NAME_BYTES_MAX);
+    name.get(..end).unwrap_or_default().to_owned()
+}
+
+/// Truncates a text to [`TEXT_BYTES_MAX`].
+pub fn bounded(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+    text
+}
+
+/// Formats a duration that may last for hours: "21.4 s", "10 min 5 s", "2 h 30 min".
+pub fn span(span: Duration) -> String {
+    match span.as_secs() {
+        0..100 => text::seconds(span),
+        s @ 100..3_600 if s % 60 == 0 => format!("{} min", s / 60),
+        s @ 100..3_600 => format!("{} min {} s", s / 60, s % 60),
+        s if s % 3_600 < 60 => format!("{} h", s / 3_600),
+        s => format!("{} h {} min", s / 3_600, s % 3_600 / 60),
+    }
+}

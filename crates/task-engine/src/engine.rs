@@ -1,0 +1,348 @@
+//! The state of the engine. Each submodule holds the operations of one topic.
+
+mod abandonment;
+pub(crate) mod admission;
+mod adoption;
+mod archive;
+mod backpressure;
+mod cancellation;
+pub(crate) mod control;
+mod dispatch;
+mod fences;
+mod heartbeats;
+pub(crate) mod hook_dispatch;
+pub(crate) mod hook_environment;
+pub(crate) mod job_definitions;
+mod kind_pause;
+pub(crate) mod locks;
+pub(crate) mod log_space;
+mod node_shutdown;
+pub(crate) mod operations;
+mod outcomes;
+mod quotas;
+mod rate_limits;
+mod release;
+mod reports;
+pub(crate) mod requeue;
+pub(crate) mod restore;
+mod results;
+mod reused_ids;
+mod revocations;
+mod start_conditions;
+mod starts;
+#[cfg(feature = "testing")]
+pub mod testing;
+mod timers;
+mod tolerance_limit;
+mod unique;
+mod unplaceable;
+mod why_queued;
+pub(crate) mod workers;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
+use clock::Instant;
+use coord::log::Change;
+use lifecycle::Progress;
+use placement::{Fleet, HookSlots, MemberInfo, Now, Queue, Rates, extract_requirements, lacks_requirements};
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::job::{Job, JobName};
+use proto::status::LogStatus;
+use proto::task::{TaskState, TaskView};
+use rand::rngs::StdRng;
+use task_store::{Database, EventCursor, Retention, Tally, Task, Transition};
+
+use self::backpressure::Backpressure;
+use crate::archive_grace::ArchiveGrace;
+use crate::effect::Effect;
+use crate::errors::Rejection;
+use crate::settings::Settings;
+use crate::waiting::Waiting;
+
+/// Number of heartbeat intervals after its last acknowledged heartbeat for which a runner counts as present.
+pub const FRESH_HEARTBEATS: u32 = 3;
+
+/// The tasks, attempts, nodes and workers of one term of leadership.
+#[derive(Debug)]
+pub struct Engine {
+    settings: Settings,
+    db: Database,
+    queue: Queue,
+    fleet: Fleet,
+    sessions: Box<Sessions>,
+    attempts: Attempts,
+    waiting: Waiting,
+    rates: Box<Rates>,
+    /// The jobs of the configuration, each with the size of its definition in the log.
+    jobs: BTreeMap<JobName, (Job, u64)>,
+    /// The position up to which finished tasks have been passed on to their dependents.
+    cursor: EventCursor,
+    hook_slots: Box<HookSlots>,
+    /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
+    measured: Option<(LogStatus, Retention)>,
+    /// Bytes beyond the log's budget that accounts share.
+    reserve_bytes: u64,
+    /// Size of the results that unfinished work needs and that have not been written yet.
+    unwritten_result_bytes: u64,
+    backpressure: Box<Backpressure>,
+    archive_grace: Box<ArchiveGrace>,
+    effects: Vec<Effect>,
+    announcements: Vec<String>,
+    rejections: Vec<Rejection>,
+    /// For each task whose first attempt was started since the last commit, the time that it had waited for a slot.
+    start_delays: Vec<Duration>,
+    /// True if there may be a free slot for a waiting task, so that the queue has to be examined.
+    dispatch_due: bool,
+    /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
+    requeue_due: Option<Instant>,
+    rng: StdRng,
+}
+
+impl Engine {
+    /// Builds the state of a new term of leadership from the database that was read from the log. Each task is a step of
+    /// `progress`.
+    pub fn recover(
+        settings: Settings,
+        db: Database,
+        fence: Fence,
+        fresh: Duration,
+        rng: StdRng,
+        now: Now,
+        progress: &Progress,
+    ) -> Self {
+        let epoch = settings.token.epoch;
+        let mut engine = Self {
+            settings,
+            db,
+            queue: Queue::default(),
+            fleet: Fleet::new(epoch, fresh, now.at + fresh / FRESH_HEARTBEATS),
+            sessions: Box::default(),
+            attempts: Attempts::new(fence),
+            waiting: Waiting::default(),
+            rates: Box::default(),
+            jobs: BTreeMap::new(),
+            cursor: EventCursor::default(),
+            hook_slots: Box::default(),
+            measured: None,
+            reserve_bytes: 0,
+            unwritten_result_bytes: 0,
+            backpressure: Box::default(),
+            archive_grace: Box::default(),
+            effects: Vec::new(),
+            announcements: Vec::new(),
+            rejections: Vec::new(),
+            start_delays: Vec::new(),
+            dispatch_due: true,
+            requeue_due: None,
+            rng,
+        };
+        engine.db.set_wall(now.wall_ms);
+        engine.db.granted(engine.settings.fence_after);
+        engine.recover_fences();
+        engine.db.begin(engine.settings.token.epoch);
+        engine.db.begin_holds(now.wall_ms);
+        engine.enable_archive();
+        engine.db.set_hook_for_all(engine.settings.on_failure.command.is_some());
+        engine.recover_jobs();
+
+        let mut waiting = Vec::new();
+        let mut running = Vec::new();
+        let (mut bare, mut rated) = (Vec::new(), Vec::new());
+        let (mut scheduled, mut blocked) = (Vec::new(), Vec::new());
+        let mut consumers = Vec::new();
+        for task in engine.db.iter() {
+            progress.step();
+            rated.extend(task.rate().map(|_| task.id()));
+            if task.is_for_worker() && !task.state().is_final() && !task.spec.rules().after.is_empty() {
+                consumers.push(task.id());
+            }
+            let unended = task.attempts.iter().filter(|attempt| attempt.end.is_none());
+            let before = running.len();
+            running.extend(unended.map(|attempt| (attempt_id(task.id(), attempt.number), attempt.clone())));
+            match task.state() {
+                TaskState::Queued => waiting.push((task.id(), 0)),
+                TaskState::Scheduled => scheduled.push(task.id()),
+                TaskState::Blocked => blocked.push(task.id()),
+                TaskState::Retrying => {
+                    let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
+                    // The wall clock may have jumped: no pause is longer than the longest that was requested.
+                    let ended_ms = task.attempts.last().and_then(|attempt| attempt.ended_ms);
+                    let chosen =
+                        task.not_before_ms.zip(ended_ms).map_or(0, |(at, from)| at.saturating_sub(from));
+                    // A worker can request a delay beyond the backoff.
+                    let longest =
+                        if task.is_for_worker() { chosen } else { task.spec.retries.backoff_ms_max };
+                    waiting.push((task.id(), left.min(longest)));
+                }
+                TaskState::Running | TaskState::Cancelling if task.run.is_some() => {}
+                TaskState::Running | TaskState::Cancelling if running.len() == before => bare.push(task.id()),
+                _ => {}
+            }
+        }
+        for id in consumers {
+            progress.step();
+            engine.db.retain_inputs(id);
+        }
+        for id in engine.db.iter().map(Task::id).collect::<Vec<_>>() {
+            progress.step();
+            engine.db.charge(id);
+        }
+        engine.recover_operations(now);
+        engine.recover_rates(now, &rated);
+        for id in waiting.iter().map(|(id, _)| id).chain(&scheduled).chain(&blocked) {
+            if engine.db.get(*id).is_some_and(|task| lacks_requirements(&task.spec)) {
+                engine.db.change(*id, |task| extract_requirements(&mut task.spec));
+            }
+        }
+        for (id, left_ms) in waiting {
+            progress.step();
+            engine.delay_start(id, now, Duration::from_millis(left_ms));
+        }
+        for id in scheduled {
+            engine.await_start(now, id);
+        }
+        for id in blocked {
+            engine.recover_blocked(id);
+        }
+        for (id, attempt) in running {
+            if !engine.db.get(id.task).is_some_and(Task::is_for_worker) {
+                engine.fleet.ensure(&attempt.node);
+            }
+            engine.track_attempt(now, id, &attempt, Sent::Unsure);
+        }
+        for id in bare {
+            tracing::error!(target: "dispatcher::core", task = %id, "task is recorded as running but has no attempt; treating it as not running");
+            let requeue = engine.db.change(id, |task| {
+                let requeue = task.state() == TaskState::Running;
+                if requeue {
+                    task.transition(Transition::Queue);
+                } else {
+                    task.finish(TaskState::Cancelled, now.wall_ms);
+                }
+                requeue
+            });
+            if requeue == Some(true) {
+                engine.enqueue(now, id);
+            }
+        }
+        engine
+    }
+
+    /// Checks that all members support the feature `what`, a plural such as "hooks", which came with `level`. Otherwise an
+    /// earlier release could become leader and reject or drop the feature's records.
+    ///
+    /// # Errors
+    /// The cluster is below `level`; see [`Levels::require`].
+    pub fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
+        self.settings.levels.borrow().require(level, what)
+    }
+
+    /// Updates the state with the current members of the cluster.
+    pub fn members(&mut self, now: Now, members: &[MemberInfo]) {
+        self.fleet.set_members(now.at, members);
+        self.dispatch_due = true;
+    }
+
+    /// Returns the task database for queries. It includes changes that have not committed.
+    pub const fn db(&self) -> &Database {
+        &self.db
+    }
+
+    /// Sets the wall-clock time with which later changes are recorded, in milliseconds since 1970.
+    pub fn set_wall(&mut self, wall_ms: u64) {
+        self.db.set_wall(wall_ms);
+    }
+
+    /// Returns the changes that have to be appended to the log, in this order, and treats them as written.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        self.unwritten_result_bytes = 0;
+        self.recheck_few_holds();
+        self.db.take_changes()
+    }
+
+    /// Returns the actions that have to follow once the newest changes have committed.
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Returns the settings of this term.
+    #[inline]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Returns the nodes and workers.
+    #[inline]
+    pub fn fleet(&self) -> &Fleet {
+        &self.fleet
+    }
+
+    /// Returns the tasks that wait for a slot.
+    #[inline]
+    pub fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
+    /// Returns the unfinished attempts.
+    #[inline]
+    pub fn attempts(&self) -> &Attempts {
+        &self.attempts
+    }
+
+    /// Returns the delays and the holders of locks.
+    #[inline]
+    pub fn waiting(&self) -> &Waiting {
+        &self.waiting
+    }
+
+    /// Returns the sessions of workers.
+    #[inline]
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// Returns the waiting and running hooks.
+    #[inline]
+    pub fn hook_slots(&self) -> &HookSlots {
+        &self.hook_slots
+    }
+
+    /// Returns true if all members support this feature level.
+    pub fn has_level(&self, level: u32) -> bool {
+        self.settings.levels.borrow().cluster >= level
+    }
+
+    /// Frees the events that the engine has read and that precede `cursor`, the position of the slowest other reader.
+    pub fn discard_events(&mut self, cursor: EventCursor) {
+        self.db.discard_events(cursor.min(self.cursor));
+    }
+
+    /// Returns the counts of changes, and the queue times of first attempts, since the last call.
+    pub fn take_tally(&mut self) -> (Tally, Vec<Duration>) {
+        (self.db.take_tally(), std::mem::take(&mut self.start_delays))
+    }
+
+    /// Returns the reason for each submission that was rejected since the last call.
+    pub fn take_rejections(&mut self) -> Vec<Rejection> {
+        std::mem::take(&mut self.rejections)
+    }
+
+    /// Returns the messages about pauses for the change feed since the last call.
+    pub fn take_announcements(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.announcements)
+    }
+
+    /// Returns the view of a task, or an error if it is not retained.
+    pub fn view(&self, id: TaskId) -> Result<TaskView, ApiError> {
+        self.task(id).map(|task| task.view(true))
+    }
+
+    /// Returns a task, or an error if it is not retained.
+    pub fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
+        let missing = || ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found"));
+        self.db.get(id).ok_or_else(missing)
+    }
+}

@@ -1,0 +1,308 @@
+//! Admission and creation of tasks.
+
+use std::collections::BTreeMap;
+
+use coord::log::BodyRef;
+use placement::{Now, extract_requirements};
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
+use proto::{TaskId, job, level};
+use task_store::{FRESH, Task, hook_task, record_bytes, rules_bytes};
+
+use super::Engine;
+use super::unique::record_growth;
+use crate::effect::Effect;
+use crate::errors::{Rejection, log_full};
+
+/// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
+/// 64 KiB, or the leader could not write it.
+const SPEC_BYTES_MAX: usize = 40 * 1024;
+
+impl Engine {
+    /// Returns true if the payload is so large that it has to be stored separately before [`submit`](Self::submit).
+    pub fn needs_body(&self, submission: &Submission) -> bool {
+        submission.spec.payload.len() > self.settings.payload_inline_max
+            && !job::is_run(&submission.spec)
+            && self.examine(submission).is_none()
+    }
+
+    /// Returns the response to a submission that cannot be accepted or was accepted before. None if a new task has to be
+    /// created, or the submission has to be merged into a waiting one.
+    fn examine(&self, submission: &Submission) -> Option<Submitted> {
+        if let Some(state) = self.db.state_of(submission.id) {
+            return Some(Submitted::Existing { id: submission.id, state });
+        }
+        let spec = &submission.spec;
+        let reject = |kind, message: String| Some(Submitted::Refused(ApiError::new(kind, message)));
+        if spec.idempotency_key.as_deref() == Some("") {
+            return reject(ApiErrorKind::Invalid, TaskSpec::EMPTY_KEY.to_owned());
+        }
+        let retention = &self.settings.retention;
+        let known = spec.idempotency_key.as_deref().and_then(|key| self.db.by_key(key, retention));
+        if let Some((id, state)) = known {
+            return Some(Submitted::Existing { id, state });
+        }
+        if let Err(error) = spec.check() {
+            return reject(ApiErrorKind::Invalid, error.to_string());
+        }
+        let imitates_hook = proto::hook::key(spec).is_some_and(|key| hook_task(key) == submission.id);
+        if imitates_hook || self.db.is_reserved(submission.id) {
+            return reject(ApiErrorKind::Invalid, "the task ID is reserved; use a random ID".to_owned());
+        }
+        if spec.origin.is_some() {
+            return reject(
+                ApiErrorKind::Invalid,
+                "origin can be set only on tasks created by a schedule".to_owned(),
+            );
+        }
+        if let Err(error) = self.check_runnable(spec).and_then(|()| self.resolve_job(spec)) {
+            return Some(Submitted::Refused(error));
+        }
+        let room = || match self.db.waiting_duplicate(spec) {
+            Some(waiting) => self.check_merge(waiting, spec),
+            None => self.check_room(spec),
+        };
+        self.check_hook(spec)
+            .and_then(|()| self.check_capabilities(spec))
+            .and_then(|()| room())
+            .err()
+            .map(Submitted::Refused)
+    }
+
+    /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.
+    ///
+    /// # Errors
+    /// The queue keys or the options of runs are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
+    pub fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_level(spec)?;
+        let inline_max =
+            if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max };
+        check_record_size(spec, spec.payload.len().min(inline_max))?;
+        let checked = check_keys(spec.rules()).and_then(|()| check_run_options(spec, false));
+        checked.map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
+        self.check_tolerance(spec)?;
+        if spec.rules().job.is_some() { Ok(()) } else { self.check_kind_of(spec) }
+    }
+
+    /// Checks whether a node or a worker could run a task of this kind.
+    pub fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        if spec.rules().worker {
+            return self.check_worker_task(spec);
+        }
+        self.check_kind(&spec.kind).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))
+    }
+
+    /// Checks that no member that may become leader would drop an option of the task.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low.
+    fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        level::of_task(spec).map_or(Ok(()), |(level, what)| self.require(level, what))
+    }
+
+    /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.
+    ///
+    /// # Errors
+    /// The kind is malformed, or no node runs it.
+    pub fn check_kind(&self, kind: &str) -> Result<(), String> {
+        if !kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)) {
+            return Err(format!("invalid kind {kind:?}: use only letters, digits, '.', '_' and '-'"));
+        }
+        let Some(kinds) = self.fleet.kinds_without(kind) else { return Ok(()) };
+        let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
+        Err(format!(
+            "no node runs tasks of kind {kind:?} (available kinds: {kinds}). Use an available kind, \
+             add --worker if a worker runs it, or enable this kind in a node configuration file and restart that node"
+        ))
+    }
+
+    /// Checks whether the queue is full, and whether the quota of the task's kind allows it to wait.
+    ///
+    /// # Errors
+    /// The queue is full, or the quota is used up.
+    pub fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_queue(spec, 1)?;
+        self.check_quota(&spec.kind, spec.payload.len() as u64)
+    }
+
+    /// Creates a task for each submission, or rejects it. Large payloads have already been stored separately. `room` is the
+    /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
+    pub fn submit(
+        &mut self,
+        now: Now,
+        submissions: Vec<(Submission, Option<BodyRef>)>,
+        room: &mut u64,
+    ) -> Vec<Submitted> {
+        // Submitted IDs of tasks that exist under another ID, by their keys. Dependencies on them are redirected.
+        let mut known: BTreeMap<TaskId, TaskId> = BTreeMap::new();
+        let mut responses = Vec::with_capacity(submissions.len());
+        for (mut submission, body) in submissions {
+            let asked = submission.id;
+            for dependency in submission.spec.rules.iter_mut().flat_map(|rules| &mut rules.after) {
+                dependency.task = known.get(&dependency.task).copied().unwrap_or(dependency.task);
+            }
+            let response = self.submit_one(now, submission, body, room);
+            if let Submitted::Existing { id, .. } = response
+                && id != asked
+            {
+                known.insert(asked, id);
+            }
+            responses.push(response);
+        }
+        responses
+    }
+
+    /// Returns the error for a submission when the task log has no room left.
+    pub fn log_is_full(&self) -> ApiError {
+        let keys = self
+            .measured
+            .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
+        let Some((key_bytes, budget_bytes)) = keys else { return log_full() };
+        let message = format!(
+            "the task log budget is exhausted by idempotency keys of finished tasks ({} of {} bytes); \
+             nothing was queued. Raise tasks.log_bytes_budget, or lower tasks.idempotency_count or \
+             tasks.idempotency_retention",
+            text::count(key_bytes),
+            text::count(budget_bytes)
+        );
+        ApiError::new(ApiErrorKind::Full, message)
+    }
+
+    /// Returns the reason why a task was just rejected.
+    fn rejection_reason(&self, error: &ApiError, spec: &TaskSpec) -> Rejection {
+        match error.kind {
+            ApiErrorKind::Full if self.check_queue(spec, 1).is_err() => Rejection::Queue,
+            ApiErrorKind::Full if self.check_quota(&spec.kind, spec.payload.len() as u64).is_err() => {
+                Rejection::Quota
+            }
+            ApiErrorKind::Full => Rejection::Log,
+            _ => Rejection::Invalid,
+        }
+    }
+
+    fn submit_one(
+        &mut self,
+        now: Now,
+        submission: Submission,
+        body: Option<BodyRef>,
+        room: &mut u64,
+    ) -> Submitted {
+        let response = self.examine(&submission).or_else(|| {
+            let spec = &submission.spec;
+            if let Some(unknown) = self.unknown_dependency(&spec.rules().after) {
+                let message = format!(
+                    "dependency {unknown} not found; submit it first, or earlier in the same request"
+                );
+                return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Invalid, message)));
+            }
+            let inline = if body.is_some() { 0 } else { spec.payload.len() };
+            let left = match self.db.waiting_duplicate(spec) {
+                Some(waiting) => self.admit_bytes(*room, spec, record_growth(waiting, spec, body.is_some())),
+                None => self.room_after(*room, spec, inline),
+            };
+            match left {
+                Some(left) => {
+                    *room = left;
+                    None
+                }
+                None => Some(Submitted::Refused(self.log_is_full())),
+            }
+        });
+        if let Some(response) = response {
+            match &response {
+                Submitted::Refused(error) => {
+                    self.rejections.push(self.rejection_reason(error, &submission.spec))
+                }
+                // The client may wait for the task next.
+                Submitted::Existing { id, .. } => self.db.hold(*id, FRESH),
+                Submitted::Accepted { .. } => {}
+            }
+            self.effects.extend(body.map(Effect::DeleteBody));
+            return response;
+        }
+        let Submission { id, spec } = submission;
+        if let Some(waiting) = self.db.waiting_duplicate(&spec) {
+            return self.merge(now, waiting.id(), spec, body);
+        }
+        self.create(now, id, spec, body);
+        Submitted::Accepted { id }
+    }
+
+    /// Creates a task without further checks. It then waits for its start time, for other tasks or for a slot. `body` is the
+    /// place of the payload if that has been stored separately.
+    pub fn create(&mut self, now: Now, id: TaskId, mut spec: TaskSpec, body: Option<BodyRef>) {
+        extract_requirements(&mut spec);
+        self.limit_tolerance(&mut spec);
+        if body.is_some() {
+            self.keep_for_hook(id, &spec);
+            spec.payload = Vec::new();
+        }
+        if spec.name.is_none() {
+            spec.name = spec.rules().job.as_ref().map(ToString::to_string);
+        }
+        let runs_job = spec.rules().job.is_some();
+        let mut task = Task::new(id, spec, body, now.wall_ms);
+        match self.pending_dependencies(&task.spec.rules().after) {
+            Ok(pending) => {
+                task.not_before_ms = task.start_ms().filter(|ms| *ms > now.wall_ms);
+                task.wait_for(pending, task.not_before_ms.is_some());
+            }
+            Err(note) => {
+                task.finish(TaskState::Cancelled, now.wall_ms);
+                task.note = Some(note.into());
+            }
+        }
+        self.db.insert(task);
+        if runs_job {
+            // If the job of a schedule no longer exists, the run fails when it tries to start.
+            let _ = self.copy_definition(id);
+        }
+        self.await_start(now, id);
+    }
+
+    /// Checks whether a task may name a command to run after its failure.
+    ///
+    /// # Errors
+    /// Not all members of the cluster support this, or no node runs commands.
+    pub fn check_hook(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        let Some(command) = spec.rules().on_failure.as_deref() else { return Ok(()) };
+        self.require(level::HOOKS, level::HOOKS_ARE)?;
+        if command.is_empty() {
+            return Ok(());
+        }
+        self.check_kind(task_spec::EXEC).map_err(|why| {
+            let message = format!("cannot use the on-failure command: {why}");
+            ApiError::new(ApiErrorKind::Invalid, message)
+        })
+    }
+
+    /// Returns the room that is left in the log after a new task with `payload_bytes` in its record. Returns `None` if it does not fit.
+    pub(super) fn room_after(&self, room: u64, spec: &TaskSpec, payload_bytes: usize) -> Option<u64> {
+        let job = spec.rules().job.as_ref().and_then(|name| self.jobs.get(name));
+        let definition_bytes = job.map_or(0, |(_, bytes)| bytes + payload_bytes as u64);
+        self.admit_bytes(room, spec, record_bytes(spec) + payload_bytes as u64 + definition_bytes)
+    }
+
+    /// Takes the space for a new task with an inline payload from `room`.
+    ///
+    /// # Errors
+    /// The queue, the quota or the log is full.
+    pub fn admit(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_room(spec)?;
+        *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(log_full)?;
+        Ok(())
+    }
+}
+
+/// Rejects a task whose options are each within their limits, but too large together.
+pub fn check_record_size(spec: &TaskSpec, payload_bytes: usize) -> Result<(), ApiError> {
+    let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let bytes = rules_bytes(spec) + labels + payload_bytes;
+    if bytes <= SPEC_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the task's options are too large ({bytes} bytes, maximum {SPEC_BYTES_MAX}): use fewer or shorter labels and conditions"
+    );
+    Err(ApiError::new(ApiErrorKind::Invalid, message))
+}

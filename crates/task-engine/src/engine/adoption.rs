@@ -1,0 +1,93 @@
+//! Attempts that outlive their daemon. A restarted daemon adopts what its predecessor left running; a planned restart gets time
+//! for that.
+//!
+//! By rule (c) of the task fence, a new incarnation of a node ends what earlier ones ran. An attempt that it *adopts* instead is
+//! in its list of running attempts. The attempt then belongs to the new incarnation, together with the right to run that the old
+//! one had. So each attempt has one incarnation at a time, and its fence never gets shorter.
+//!
+//! A planned restart requests a longer right to run first. The log records that before the runner learns of it, for that node
+//! alone, until the time is over.
+
+use std::time::Duration;
+
+use placement::Now;
+use proto::{AttemptId, Incarnation, NodeId};
+
+use super::Engine;
+
+/// Upper bound on the time by which a planned restart extends its node's right to run attempts without contact with the leader.
+const EXTENSION_MAX: Duration = Duration::from_secs(600);
+
+impl Engine {
+    /// Records that a restarted daemon continues with attempts of its predecessor. `incarnation` represents the restarted daemon,
+    /// `ended` for its predecessors, and `running` lists what it runs now.
+    pub(super) fn adopted(
+        &mut self,
+        now: Now,
+        node: &NodeId,
+        incarnation: Incarnation,
+        ended: &[Incarnation],
+        running: &[AttemptId],
+    ) {
+        let mut count = 0_usize;
+        for attempt in running {
+            let Some(slots) = self.attempts.adopt(*attempt, node, incarnation, ended) else { continue };
+            self.fleet.take_slots(node, incarnation, slots, now.at);
+            self.db.change(attempt.task, |task| {
+                if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {
+                    kept.incarnation = incarnation;
+                }
+            });
+            count += 1;
+        }
+        if count > 0 {
+            tracing::info!(target: "dispatcher::adoption", %node, attempts = count, "restarted node adopted its running attempts");
+        }
+    }
+
+    /// Returns how long the sender of a heartbeat may continue without contact with the leader. The time is longer than usual if the
+    /// node is about to be restarted. The heartbeat must then be acknowledged only after the commit, because the next leader has to
+    /// know the longer time.
+    pub fn granted_fence(&mut self, now: Now, node: &NodeId, leave_ms: Option<u64>) -> Duration {
+        let usual = self.settings.fence_after;
+        let Some(more) = leave_ms.map(Duration::from_millis).filter(|more| !more.is_zero()) else {
+            return usual;
+        };
+        let right = usual + more.min(EXTENSION_MAX);
+        self.db.extend(node, right);
+        // The right counts from the sending of the heartbeat, which lies in the past already.
+        self.attempts.extend(node, now.at, right);
+        tracing::info!(target: "dispatcher::adoption", %node, ?right, "node is restarting; extended the fence of its running attempts");
+        right
+    }
+
+    /// Limits the time for which a runner may continue without contact with the leader to the usual value.
+    pub fn cap_fence(&self, fence_after_ms: u64) -> u64 {
+        let usual = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
+        fence_after_ms.min(usual)
+    }
+
+    /// Returns true if a runner may continue without contact with the leader for longer than usual. The heartbeat must then be
+    /// acknowledged only after the commit.
+    pub fn is_extended(&self, fence_after_ms: u64) -> bool {
+        u128::from(fence_after_ms) > self.settings.fence_after.as_millis()
+    }
+
+    /// Ends the longer times without contact with the leader that planned restarts had been given, if they have passed.
+    pub(super) fn expire_extensions(&mut self, now: Now) {
+        for node in self.attempts.expire_extensions(now.at) {
+            self.db.end_extension(&node);
+            self.fleet.check_gone();
+        }
+    }
+
+    /// Returns true if a node that has left the cluster may soon adopt its running attempts: it has announced a restart, or it
+    /// has restarted and has not yet listed what it runs.
+    pub fn may_return(&self, now: Now, node: &NodeId) -> bool {
+        let back = self
+            .fleet
+            .get(node)
+            .is_some_and(|runner| runner.member.is_some() && runner.member != runner.incarnation);
+        back || self.attempts.extended_until(node).is_some_and(|until| now.at < until)
+    }
+}

@@ -1,0 +1,87 @@
+//! Cancellation of tasks and runs.
+
+use attempts::attempt_id;
+use placement::Now;
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind};
+use proto::task::{TaskState, TaskView};
+use task_store::{TaskEvent, Transition};
+
+use super::Engine;
+use crate::effect::Effect;
+
+/// Maximum length of the note of a run or a step, in bytes.
+const NOTE_BYTES_MAX: usize = 600;
+
+impl Engine {
+    /// Cancels a task. If it runs, its attempt is terminated first. If its node has been lost with processes that it had no
+    /// permission to terminate, cancelling the task again declares these processes gone.
+    pub fn cancel(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
+        let id = self.db.find(prefix)?.id();
+        self.cancel_task(now, id)?;
+        self.view(id)
+    }
+
+    /// Cancels the task with this ID; see [`cancel`](Self::cancel).
+    pub fn cancel_task(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
+        let task = self.task(id)?;
+        let (state, attempt) = (task.state(), attempt_id(id, task.attempt_count));
+        match state {
+            TaskState::Scheduled | TaskState::Blocked | TaskState::Queued | TaskState::Retrying => {
+                self.stop_waiting(id);
+                self.db.change(id, |task| task.finish(TaskState::Cancelled, now.wall_ms));
+            }
+            TaskState::Running if task.run.is_some() => self.stop_run(now, id, false),
+            TaskState::Running => {
+                self.db.change(id, |task| task.transition(Transition::Stop));
+                self.effects.push(Effect::Cancel(attempt));
+            }
+            TaskState::Cancelling => self.abandon_confirmed(now, attempt),
+            TaskState::Cancelled => {}
+            _ => {
+                return Err(ApiError::new(
+                    ApiErrorKind::Conflict,
+                    format!("task {id} has already finished (state: {state})"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops a running run. It finishes once all of its tasks have finished.
+    pub fn stop_run(&mut self, now: Now, id: TaskId, is_timed_out: bool) {
+        if self.db.state_of(id) != Some(TaskState::Running) {
+            return;
+        }
+        self.db.publish(TaskEvent::RunReady(id));
+        self.db.change(id, |task| {
+            task.transition(Transition::Stop);
+            task.run.get_or_insert_default().is_timed_out = is_timed_out;
+        });
+        // Otherwise the next leader could find a cancelled step in a running run, and start the step's failure handlers.
+        self.db.write_first(id);
+        self.cancel_steps(now, id);
+    }
+
+    /// Finishes a task that has no open attempt, for the reason in `note`.
+    pub(super) fn abort(&mut self, now: Now, id: TaskId, state: TaskState, note: &str) {
+        self.stop_waiting(id);
+        self.finish(now, id, state, Some(note));
+    }
+
+    pub(super) fn cancel_steps(&mut self, now: Now, run: TaskId) {
+        for id in self.db.unfinished_steps(run).collect::<Vec<_>>() {
+            // A second cancellation would declare that the task's processes have exited.
+            if self.db.state_of(id) != Some(TaskState::Cancelling) {
+                _ = self.cancel_task(now, id);
+            }
+        }
+    }
+
+    pub(super) fn finish(&mut self, now: Now, id: TaskId, state: TaskState, note: Option<&str>) {
+        self.db.change(id, |task| {
+            task.finish(state, now.wall_ms);
+            task.note = note.map(|note| text::excerpt(note, NOTE_BYTES_MAX).into());
+        });
+    }
+}

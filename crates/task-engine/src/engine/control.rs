@@ -1,0 +1,161 @@
+//! The operations through which controllers change the engine.
+
+pub(crate) mod runs;
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use placement::Now;
+use proto::TaskId;
+use proto::api::ApiError;
+use proto::job::{Job, JobName};
+use proto::task::{TaskSpec, TaskState};
+use rand::RngExt;
+use serde::Serialize;
+use task_store::{Database, Owner, RunRecord, Schedule, TaskEvent};
+
+use super::Engine;
+use super::locks::concurrency_key;
+use super::results::TAIL;
+
+/// A controller's access to the engine: all queries, and only the changes that this type defines.
+#[derive(Debug)]
+pub struct Control<'a>(&'a mut Engine);
+
+impl Deref for Control<'_> {
+    type Target = Engine;
+
+    #[inline]
+    fn deref(&self) -> &Engine {
+        self.0
+    }
+}
+
+impl Control<'_> {
+    /// Creates a task. The caller is responsible for admission; see [`Engine::admit`].
+    pub fn create(&mut self, now: Now, id: TaskId, spec: TaskSpec) {
+        self.0.create(now, id, spec, None);
+    }
+
+    /// Cancels a task.
+    ///
+    /// # Errors
+    /// The task does not exist or has finished.
+    pub fn cancel(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
+        self.0.cancel_task(now, id)
+    }
+
+    /// Finishes a task that has no open attempt, for the reason in `note`.
+    pub fn abort(&mut self, now: Now, id: TaskId, state: TaskState, note: &str) {
+        self.0.abort(now, id, state, note);
+    }
+
+    /// Changes a part of a task that does not affect its state.
+    pub fn annotate(&mut self, id: TaskId, annotation: Annotation) {
+        let db = &mut self.0.db;
+        match annotation {
+            Annotation::Progress(progress) => db.note_progress(id, progress),
+            Annotation::Round(record) => _ = db.change(id, |task| task.run = Some(Box::new(record))),
+            Annotation::Result(result) => self.0.store_result(id, result),
+            Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
+            Annotation::Triggered => {
+                db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
+            }
+            Annotation::FailureHandled => db.clear_hook_due(id),
+            Annotation::WriteFirst => db.write_first(id),
+            Annotation::Retain(span) => db.hold(id, span),
+        }
+    }
+
+    /// Stores a named value in the log.
+    pub fn put_entry<T: Serialize + ?Sized>(&mut self, owner: Owner, name: &str, value: &T) {
+        self.0.db.put_entry(owner, name, value);
+    }
+
+    /// Deletes a named value. Returns false if it did not exist.
+    pub fn remove_entry(&mut self, owner: Owner, name: &str) -> bool {
+        self.0.db.remove_entry(owner, name)
+    }
+
+    /// Takes space for a job or schedule from `room` or from the log's reserve. Returns false if there is none.
+    pub fn admit_definition(&mut self, room: &mut u64, bytes: u64) -> bool {
+        self.0.admit_definition(room, bytes)
+    }
+
+    /// Stores or deletes the definition of a job.
+    pub fn set_job(&mut self, name: JobName, job: Option<Job>) {
+        self.recheck_lock(&concurrency_key(&name));
+        if let Some(job) = job {
+            self.put_entry(Owner::Jobs, name.as_str(), &job);
+            let bytes = Database::entry_bytes(&job);
+            self.0.jobs.insert(name, (job, bytes));
+        } else {
+            self.remove_entry(Owner::Jobs, name.as_str());
+            self.0.jobs.remove(&name);
+        }
+    }
+
+    /// Stores the record of a new schedule.
+    pub fn insert_schedule(&mut self, schedule: Schedule) {
+        self.0.db.insert_schedule(schedule);
+    }
+
+    /// Changes the record of a schedule.
+    pub fn change_schedule(&mut self, key: u128, change: impl FnOnce(&mut Schedule)) {
+        self.0.db.change_schedule(key, change);
+    }
+
+    /// Deletes the record of a schedule.
+    pub fn remove_schedule(&mut self, key: u128) {
+        self.0.db.remove_schedule(key);
+    }
+
+    /// Makes the tasks that wait for a lock check it again, because its rules have changed.
+    pub fn recheck_lock(&mut self, key: &str) {
+        self.0.recheck_lock(key);
+    }
+
+    /// Appends an event for other controllers to the stream.
+    pub fn publish(&mut self, event: TaskEvent) {
+        self.0.db.publish(event);
+    }
+
+    /// Returns a number that is higher than those of all earlier calls, under any leader.
+    pub fn next_number(&mut self) -> u64 {
+        self.0.db.next_number()
+    }
+
+    /// Returns a value for a new ID from the engine's seeded generator.
+    pub fn random_id(&mut self) -> u128 {
+        self.0.rng.random()
+    }
+}
+
+/// A change for [`Control::annotate`].
+#[derive(Debug)]
+pub enum Annotation {
+    /// Sets the progress, which is not written to the log.
+    Progress(proto::progress::Progress),
+    /// Sets the record of a run's next round.
+    Round(RunRecord),
+    /// Stores the result of a run that is about to succeed. `None` is a result that is not available.
+    Result(Option<String>),
+    /// Stores the output that explains a run's failure.
+    Output(String),
+    /// Marks a schedule's task as manually triggered, so that it is no evidence that its tick has passed.
+    Triggered,
+    /// Records that the hook and the callback of a failed task exist, or cannot be created.
+    FailureHandled,
+    /// Writes the task before the other tasks of this turn.
+    WriteFirst,
+    /// Protects the task from purging for this time.
+    Retain(Duration),
+}
+
+impl Engine {
+    /// Returns the access that a controller needs to change the engine.
+    #[inline]
+    pub const fn control(&mut self) -> Control<'_> {
+        Control(self)
+    }
+}

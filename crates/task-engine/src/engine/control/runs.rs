@@ -1,0 +1,72 @@
+//! Operations on runs: tasks that a controller starts and finishes, and that have no attempts.
+
+use clock::Instant;
+use placement::Now;
+use proto::task::TaskState;
+use proto::{AttemptId, TaskId};
+use task_store::Transition;
+
+use super::Control;
+use crate::effect::Timer;
+
+/// The locks and the timeout of an active run. [`Control::finish_run`] releases them.
+#[derive(Debug)]
+pub struct RunClaim {
+    id: TaskId,
+    keys: Vec<String>,
+    deadline: Option<Instant>,
+}
+
+impl Control<'_> {
+    /// Blocks or cancels a queued run if a dependency has been retried since it released the run. Returns true if so.
+    pub fn recheck_dependencies(&mut self, now: Now, id: TaskId) -> bool {
+        let is_outdated = self.db.get(id).is_some_and(|task| self.is_released_by_old_result(task));
+        if is_outdated {
+            self.0.check_dependencies_again(now, id);
+        }
+        is_outdated
+    }
+
+    /// Starts a queued run whose locks are free. If its job has become invalid, fails the run and returns false.
+    pub fn start_run(&mut self, now: Now, id: TaskId) -> bool {
+        self.0.waiting.clear_queue_deadline(id);
+        if let Err(message) = self.0.copy_definition(id) {
+            self.0.finish(now, id, TaskState::Failed, Some(&message));
+            return false;
+        }
+        self.0.db.change(id, |task| {
+            task.transition(Transition::Start);
+            task.not_before_ms = None;
+            task.run.get_or_insert_default().started_ms = Some(now.wall_ms);
+        });
+        true
+    }
+
+    /// Takes the locks of a run that this or an earlier leader has started, and stops the run at `deadline`.
+    pub fn claim_run(&mut self, now: Now, id: TaskId, deadline: Option<Instant>) -> RunClaim {
+        let keys = self.db.get(id).map(|task| self.run_keys(task)).unwrap_or_default();
+        keys.iter().for_each(|key| self.0.waiting.hold(key, lock_holder(id)));
+        if let Some(at) = deadline {
+            self.0.waiting.set_timer(at, Timer::RunTimeout(id));
+        }
+        // The log may contain the cancellation of the run without those of its steps.
+        if self.db.state_of(id) == Some(TaskState::Cancelling) {
+            self.0.cancel_steps(now, id);
+        }
+        RunClaim { id, keys, deadline }
+    }
+
+    /// Finishes a run that has no unfinished steps.
+    pub fn finish_run(&mut self, now: Now, claim: RunClaim, state: TaskState, note: Option<&str>) {
+        self.0.finish(now, claim.id, state, note);
+        self.0.release_locks(lock_holder(claim.id), &claim.keys);
+        if let Some(at) = claim.deadline {
+            self.0.waiting.clear_timer(at, Timer::RunTimeout(claim.id));
+        }
+    }
+}
+
+/// Returns the ID under which a run holds its locks. No attempt has the number zero.
+const fn lock_holder(run: TaskId) -> AttemptId {
+    AttemptId { task: run, number: 0 }
+}

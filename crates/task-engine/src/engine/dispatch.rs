@@ -1,0 +1,242 @@
+//! Assignment of free slots to waiting tasks, in their order.
+//!
+//! A pass over the queue examines new tasks, and at those that wait for a node or a limit with possibly room again.
+//! [`Queue`](placement::Queue) determines which task is next.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::time::Duration;
+
+use attempts::{Open, Sent, attempt_id};
+use placement::{Head, Next, Now, queue_limit};
+use proto::task::Attempt;
+use proto::{AttemptId, NodeId, TaskId};
+use rand::seq::IteratorRandom;
+use task_store::{Account, Task, Transition};
+
+use super::Engine;
+use crate::effect::Effect;
+
+/// Number of steps after which the assignment of waiting tasks pauses, so that other requests do not wait for long.
+const STEPS_MAX: usize = 4_096;
+
+impl Engine {
+    /// Handles everything that is due, then gives free slots to waiting tasks. Call this only while this node is certainly the
+    /// leader. Returns true if work is left, so that the next call should follow immediately.
+    pub fn dispatch(&mut self, now: Now) -> bool {
+        let more = self.catch_up(now);
+        // Hooks get regular slots only after they have taken all hook slots that they can get.
+        while self.assign_hooks(now) {}
+        self.assign_waiting(now) || more
+    }
+
+    /// Handles due timers, passes the ends of tasks on to the tasks that wait for them, and searches for nodes that have left the
+    /// cluster. Returns true if some of this is left for the next call.
+    pub fn catch_up(&mut self, now: Now) -> bool {
+        self.fire_timers(now);
+        self.deliver_completions(now);
+        self.requeue_gone_members(now);
+        self.has_pending_completions() || self.waiting.is_due(now.at)
+    }
+
+    /// Gives free slots to waiting tasks, in the order of the queue. Returns true if it stopped early to let other work run.
+    pub fn assign_waiting(&mut self, now: Now) -> bool {
+        let due = self.dispatch_due || self.fleet.has_opened();
+        if !due || !self.fleet.any_free() || self.db.settings().paused().is_some() {
+            return false;
+        }
+        self.dispatch_due = false;
+        let reserved = self.begin_pass();
+        for _ in 0..STEPS_MAX + reserved {
+            if !self.fleet.any_free() {
+                return false;
+            }
+            match self.queue.peek() {
+                Some(Next::Task(head)) => self.try_head(now, head),
+                Some(Next::Limit(limit)) => self.queue.admit(limit),
+                Some(Next::Node(node)) => self.offer(&node),
+                None => return false,
+            }
+        }
+        self.dispatch_due = true;
+        true
+    }
+
+    /// Tells the queue which nodes have gained room or changed their offers since tasks were last assigned. Returns how many
+    /// steps more than usual the assignment may take because of reserved nodes.
+    fn begin_pass(&mut self) -> usize {
+        let Self { queue, fleet, .. } = self;
+        for node in fleet.take_renewed() {
+            if let Some(runner) = fleet.get(&node) {
+                queue.reconsider(runner.labels(), |need| runner.suits(need));
+            }
+        }
+        // Nodes are reserved anew in each pass. Tasks behind the ones that a node was reserved for are only examined if
+        // something has changed for these.
+        let reserved = fleet.take_reserved();
+        let steps = 2 * reserved.len();
+        for (node, (place, class)) in reserved {
+            queue.due(class);
+            if let Some(runner) = fleet.get(&node) {
+                queue.open(&node, runner.labels(), Excluded(place));
+            }
+        }
+        for node in fleet.take_opened() {
+            if let Some(runner) = fleet.get(&node) {
+                queue.open(&node, runner.labels(), Unbounded);
+            }
+        }
+        steps
+    }
+
+    fn offer(&mut self, node: &NodeId) {
+        let Self { queue, fleet, .. } = self;
+        match fleet.get(node).filter(|_| fleet.is_open(node)) {
+            Some(runner) => queue.offer(node, runner.labels(), |need| fleet.can_use(node, need)),
+            None => queue.close(node),
+        }
+    }
+
+    /// Assigns the first task of a class to a node, or records what the class waits for. A class is a group of tasks with the
+    /// same requirements to their node.
+    fn try_head(&mut self, now: Now, head: Head) {
+        let Head { class, need, place, task } = head;
+        if self.db.get(task).is_some_and(|task| self.is_released_by_old_result(task)) {
+            return self.check_dependencies_again(now, task);
+        }
+        let free = self.fleet.best(&need, None).cloned();
+        let gathers = if free.is_none() { self.fleet.nearest(&need).cloned() } else { None };
+        if free.is_none() && gathers.is_none() {
+            return self.queue.park(class, self.fleet.parking(&need));
+        }
+        if let Some(limit) = self.kind_exhausted(&need.kind) {
+            return self.queue.hold(place, limit);
+        }
+        if let Some(limit) = self.hold_for_space(task) {
+            return self.queue.set_aside(place, limit);
+        }
+        if self.await_repeated_input(now, task) {
+            return;
+        }
+        let stored = self.db.get(task);
+        let rules = stored.map(|task| task.spec.rules());
+        if let Some(limit) = rules.and_then(|rules| self.exhausted(&rules.limits)) {
+            return self.queue.set_aside(place, limit.clone());
+        }
+        if let Some(lock) = stored.and_then(|it| self.overlap_lock(it).or_else(|| self.unique_lock(it))) {
+            return self.queue.set_aside(place, lock);
+        }
+        let rate = stored.and_then(Task::rate);
+        if let Some(limit) =
+            rate.and_then(|(key, rate)| self.rates.wait(Account::of(stored?), key, rate, now.at))
+        {
+            return self.queue.set_aside(place, limit);
+        }
+        let limits = rules.into_iter().flat_map(|rules| rules.limits.iter().cloned());
+        let limits = limits.chain(rate.map(|(key, rate)| queue_limit(key, rate)));
+        if self.queue.follow_older(place, limits) || self.queue.defer(place, now.wall_ms) {
+            return;
+        }
+        if let Some(node) = gathers {
+            self.fleet.reserve(&node, place, class);
+            return self.queue.gather(class);
+        }
+        let placing = rules.and_then(|rules| rules.placing.as_deref());
+        let preferences = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
+        let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
+        let node = if let Some(last) = declined.and_then(|task| task.attempts.last()) {
+            // Several workers may decline the task, so a fixed order might never reach the one that can run it.
+            let others = self.fleet.with_place(&need).filter(|node| **node != last.node);
+            others.choose(&mut self.rng).cloned().or(free)
+        } else if preferences.is_some() {
+            self.fleet.best(&need, preferences).cloned()
+        } else {
+            free
+        };
+        if let Some(node) = node
+            && let Some(id) = self.queue.start(place, now.wall_ms)
+        {
+            self.assign(now, id, node);
+            // The task may have taken the last place under a key that a task with a reserved node needs.
+            self.dispatch_due |= self.fleet.is_gathering();
+        }
+    }
+
+    /// Creates an attempt of a waiting task on a node that has room for it.
+    pub(super) fn assign(&mut self, now: Now, id: TaskId, node: NodeId) {
+        let Some(runner) = self.fleet.get(&node) else { return };
+        let Some(incarnation) = runner.incarnation else { return };
+        let grant = runner.grant;
+        let token = self.settings.token;
+        let attempt = self.db.change(id, |task| {
+            let attempt = Attempt {
+                number: task.attempt_count + 1,
+                node,
+                incarnation,
+                token,
+                grant,
+                assigned_ms: now.wall_ms,
+                started_ms: None,
+                ended_ms: None,
+                end: None,
+                leftovers: None,
+                usage: None,
+            };
+            task.transition(Transition::Start);
+            if !task.has_not_run() {
+                // Until the first start the time is kept: it counts for the queue timeout if this start fails.
+                task.not_before_ms = None;
+            }
+            task.push_attempt(attempt.clone());
+            (attempt, task.step_of().is_some())
+        });
+        let Some((attempt, is_step)) = attempt else { return };
+        if is_step || self.db.is_input(id) {
+            // The next assignment has to see the space that is expected for this result.
+            self.db.charge(id);
+        }
+        self.waiting.clear_queue_deadline(id);
+        self.count_rate(now, id);
+        let attempt_id = attempt_id(id, attempt.number);
+        self.track_attempt(now, attempt_id, &attempt, Sent::Unsent);
+        if self.attempts.get(attempt_id).is_some_and(|open| open.is_on_worker) {
+            // The response waits for the commit.
+            self.sessions.wake(&attempt.node);
+        } else {
+            self.effects.push(Effect::Start(attempt_id));
+        }
+    }
+
+    /// Starts to keep track of an attempt that may run.
+    pub(super) fn track_attempt(&mut self, now: Now, id: AttemptId, attempt: &Attempt, sent: Sent) {
+        let (node, incarnation) = (attempt.node.clone(), attempt.incarnation);
+        let task = self.db.get(id.task);
+        let slots = task.map_or(1, Task::slots);
+        let is_on_worker = task.is_some_and(Task::is_for_worker);
+        let tolerance = task.map_or(Duration::ZERO, Task::tolerance);
+        // An earlier leader may have recorded such processes.
+        let left = task.filter(|task| task.attempt_count == id.number).and_then(|task| task.left.clone());
+        self.fleet.take_slots(&node, incarnation, slots, now.at);
+        self.count_attempt(id, &node);
+        let keys = self.acquire_locks(id);
+        let open = Open {
+            node,
+            incarnation,
+            is_on_worker,
+            tolerance,
+            retry_after_ms: None,
+            sent,
+            slots,
+            evicted: false,
+            missing: 0,
+            overdue_at: None,
+            overdue: false,
+            left,
+            ending: false,
+            keys,
+        };
+        self.attempts.insert(id, open);
+        self.hook_opened(now, id);
+        // A new leader starts the time anew, which makes this backstop later, never earlier.
+        self.set_run_deadline(now.at, id);
+    }
+}

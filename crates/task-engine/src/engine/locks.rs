@@ -1,0 +1,106 @@
+//! Locks and limits: those that tasks declare, and the implicit ones of schedules and jobs.
+//!
+//! Every attempt of a schedule's task holds an implicit lock, whatever the policy, because the policy can change while the attempt
+//! runs. Only tasks of a schedule that forbids overlaps wait for that lock. It follows from the task's origin and is not stored.
+
+use proto::AttemptId;
+use proto::job::JobName;
+use proto::schedule::{Overlap, ScheduleName};
+use proto::task::Limit;
+use task_store::{Task, TaskEvent};
+
+use super::Engine;
+use super::unique::unique_lock_key;
+
+impl Engine {
+    /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
+    pub fn overlap_lock(&self, task: &Task) -> Option<Limit> {
+        let schedule = self.db.schedule(&task.spec.origin.as_deref()?.schedule)?;
+        // The runs of a `@reboot` schedule are on different nodes.
+        let is_reboot = || schedule.spec.cron.trim().eq_ignore_ascii_case("@reboot");
+        if schedule.spec.overlap != Overlap::Forbid || is_fresh_trigger(task) || is_reboot() {
+            return None;
+        }
+        let key = schedule_lock_key(task)?;
+        let held = self.waiting.holders(&key).next().is_some();
+        held.then_some(Limit { key, max: 1 })
+    }
+
+    /// Returns the first lock or limit that is used up; none if all have room.
+    pub(super) fn exhausted<'a>(&self, limits: &'a [Limit]) -> Option<&'a Limit> {
+        let full = |limit: &&Limit| self.waiting.holders(&limit.key).len() >= limit.max as usize;
+        limits.iter().find(full)
+    }
+
+    /// Makes an attempt hold the locks and limits of its task. Returns their keys.
+    pub(super) fn acquire_locks(&mut self, attempt: AttemptId) -> Vec<String> {
+        let Some(task) = self.db.get(attempt.task) else { return Vec::new() };
+        let limits = task.spec.rules().limits.iter().map(|limit| limit.key.clone());
+        let keys: Vec<String> = limits.chain(schedule_lock_key(task)).chain(unique_lock_key(task)).collect();
+        for key in &keys {
+            self.waiting.hold(key, attempt);
+        }
+        keys
+    }
+
+    /// Releases the locks and limits of an ended attempt, so that tasks that wait for these keys can start.
+    pub(super) fn release_locks(&mut self, attempt: AttemptId, keys: &[String]) {
+        for key in keys {
+            self.waiting.release(key, attempt);
+            self.recheck_lock(key);
+        }
+    }
+
+    /// Injects a bug for tests: releases the locks and limits of an attempt that may still run.
+    pub fn unlock_early(&mut self, attempt: AttemptId) {
+        if let Some(keys) = self.attempts.get(attempt).map(|open| open.keys.clone()) {
+            self.release_locks(attempt, &keys);
+        }
+    }
+
+    /// Returns the locks and limits of a whole run. Those of a task on all nodes apply to each node instead.
+    fn run_limits(&self, task: &Task) -> Vec<Limit> {
+        let Some(name) = &task.spec.rules().job else { return Vec::new() };
+        // The limit protects a resource, so the current definition applies and not the run's own.
+        let max = self.jobs.get(name).and_then(|(job, _)| job.concurrency).unwrap_or(u32::MAX);
+        task.spec.rules().limits.iter().cloned().chain([Limit { key: concurrency_key(name), max }]).collect()
+    }
+
+    /// Returns the keys of all locks that a run holds while it is active.
+    pub fn run_keys(&self, task: &Task) -> Vec<String> {
+        self.run_limits(task).into_iter().map(|limit| limit.key).chain(schedule_lock_key(task)).collect()
+    }
+
+    /// Returns the first lock or limit that keeps a queued run from starting.
+    pub fn run_lock(&self, task: &Task) -> Option<Limit> {
+        self.exhausted(&self.run_limits(task)).cloned().or_else(|| self.overlap_lock(task))
+    }
+
+    /// Makes the tasks and runs that wait for a lock check it again.
+    pub(super) fn recheck_lock(&mut self, key: &str) {
+        self.dispatch_due |= self.queue.release(key);
+        self.db.publish(TaskEvent::LockReleased(key.to_owned()));
+    }
+}
+
+/// Returns the key of a schedule's implicit lock.
+pub fn lock_key(schedule: &ScheduleName) -> String {
+    format!("\u{1}schedule {schedule}")
+}
+
+/// Returns the key of the lock that the task's attempts hold for its schedule. None if no schedule created the task.
+fn schedule_lock_key(task: &Task) -> Option<String> {
+    task.spec.origin.as_deref().map(|origin| lock_key(&origin.schedule))
+}
+
+/// Returns true if the task was triggered and has neither started nor been retried. It then starts whatever else runs.
+fn is_fresh_trigger(task: &Task) -> bool {
+    task.spec.origin.as_deref().is_some_and(|origin| origin.triggered)
+        && task.attempt_count == 0
+        && !task.was_retried()
+}
+
+/// Returns the key under which the runs of a job are counted. It contains a control character, so no lock has it.
+pub fn concurrency_key(job: &JobName) -> String {
+    format!("\u{1}job {job}")
+}

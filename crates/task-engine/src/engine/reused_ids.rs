@@ -1,0 +1,43 @@
+//! Tasks that reuse the ID of a purged task whose final state has expired. Their attempts have the IDs of the earlier task's
+//! attempts, of which a node may still retain outcome and output. Such an attempt is recorded as never started, and the task
+//! continues with the next number.
+//!
+//! | the node has | detected by |
+//! |---|---|
+//! | an outcome, when the start arrives | the runner, which replies that it is busy; for older releases, a probe before the start |
+//! | a promise never to start the attempt | the reason of its rejection |
+//! | an outcome, when a new leader asks about the attempt | [`Engine::predates_its_task`] |
+//! | an outcome that it has yet to report | [`Engine::is_unsent`] |
+
+use attempts::Sent;
+use proto::runner::Outcome;
+use proto::{NodeId, level};
+
+use super::Engine;
+
+impl Engine {
+    /// Returns true if the node runs a release that accepts the start of an attempt that has ended there, without running it.
+    pub fn reuses_outcomes(&self, node: &NodeId) -> bool {
+        let levels = self.settings.levels.borrow();
+        levels.members.iter().any(|member| member.node == *node && member.level < level::THIRD)
+    }
+
+    /// Returns true if the outcome is for an attempt that no runner can have started for the current task with its ID.
+    pub(super) fn is_unsent(&self, outcome: &Outcome) -> bool {
+        let attempt = outcome.attempt;
+        match self.attempts.get(attempt) {
+            Some(open) => open.sent == Sent::Unsent && self.predates_its_task(outcome),
+            None => self.db.get(attempt.task).is_some_and(|task| task.never_started(attempt.number)),
+        }
+    }
+
+    /// Returns true if the outcome is for an open attempt, and older than the attempt's task.
+    ///
+    /// This compares two clocks, so it is no proof. The proof is that the node no longer reports the outcome: a leader has then
+    /// acknowledged it, and would have closed the attempt if it were this task's. The comparison only prevents a second run of
+    /// attempts that are open again because the log was restored from a backup.
+    pub(super) fn predates_its_task(&self, outcome: &Outcome) -> bool {
+        self.attempts.get(outcome.attempt).is_some()
+            && self.db.get(outcome.attempt.task).is_some_and(|task| outcome.ended_ms < task.submitted_ms)
+    }
+}

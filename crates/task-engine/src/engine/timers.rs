@@ -1,0 +1,148 @@
+//! Timers and regular checks: delays end, attempts exceed their run timeout, silent runners are abandoned, and old tasks are purged.
+
+use std::time::Duration;
+
+use attempts::{Sent, attempt_id};
+use clock::Instant;
+use placement::{Need, Now, Share};
+use proto::task::TaskState;
+use proto::{AttemptId, TaskId, level};
+use task_store::{TaskEvent, Transition};
+
+use super::Engine;
+use crate::effect::{Effect, Timer};
+
+/// Upper bound on the number of finished tasks that are purged in one turn.
+const EXPIRE_MAX: usize = 2_048;
+
+/// Upper bound on the number of timers that are handled in one turn.
+const FIRED_MAX: usize = 4_096;
+
+/// Time for which the leader waits after an attempt's run timeout before it ends the attempt itself. Usually the runner has done
+/// so by then.
+const OVERDUE_MARGIN: Duration = Duration::from_secs(10);
+
+impl Engine {
+    /// Queues a task after a pause.
+    pub(super) fn delay_start(&mut self, id: TaskId, now: Now, pause: Duration) {
+        if pause.is_zero() {
+            self.enqueue(now, id);
+        } else {
+            self.waiting.delay(id, now.at + pause);
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
+        if let Some(run) = self.db.get(id).filter(|task| task.run.is_some()) {
+            // A run needs no slot. The queue timeout of a task on all nodes applies to each node.
+            if run.spec.rules().job.is_some() {
+                self.set_queue_deadline(now, id);
+            }
+            self.db.publish(TaskEvent::RunReady(id));
+        } else if let Some(task) = self.db.get(id) {
+            let (need, place) = (Need::of(&task.spec), self.place(task));
+            // An interrupted task has had its turn, and must not be overtaken by the tasks that wait for its locks.
+            match Share::of(&task.spec, self.settings.priority_ageing).filter(|_| !task.was_interrupted()) {
+                Some(share) => self.queue.insert_fair(need, place, id, share, now.wall_ms),
+                None => self.queue.insert(need, place, id),
+            }
+            self.hook_slots.enqueue(task);
+            self.dispatch_due = true;
+            self.set_queue_deadline(now, id);
+            self.check_placement(now, id);
+        }
+    }
+
+    /// Makes a task wait for nothing any more: it leaves the queue, and its timers are cleared.
+    pub fn stop_waiting(&mut self, id: TaskId) {
+        self.waiting.clear_queue_deadline(id);
+        self.unblock(id);
+        self.hook_slots.dequeue(id);
+        if self.waiting.end_delay(id) {
+            return;
+        }
+        if let Some(task) = self.db.get(id) {
+            let place = self.place(task);
+            self.queue.remove(place);
+            // A node may have been reserved for the task.
+            self.dispatch_due |= self.fleet.is_gathering();
+        }
+    }
+
+    /// Sets the timer after which the leader itself terminates an attempt, in case its runner does not do so after the run timeout.
+    pub(super) fn set_run_deadline(&mut self, now: Instant, attempt: AttemptId) {
+        let timeout = self.db.get(attempt.task).and_then(|task| {
+            Some(task.spec.run_timeout_ms?.saturating_add(task.spec.rules().stop_grace_ms.unwrap_or(0)))
+        });
+        if let (Some(timeout), Some(_)) = (timeout, self.attempts.get(attempt)) {
+            let at = now + Duration::from_millis(timeout) + OVERDUE_MARGIN;
+            self.attempts.set_overdue_at(attempt, Some(at));
+            self.waiting.set_timer(at, Timer::Overdue(attempt));
+        }
+    }
+
+    fn overdue(&mut self, now: Now, attempt: AttemptId) {
+        let Some(sent) = self.attempts.get(attempt).map(|open| open.sent) else { return };
+        self.attempts.set_overdue_at(attempt, None);
+        if sent == Sent::Unsent {
+            // The attempt has yet to be sent, so that its time has not begun.
+            self.set_run_deadline(now.at, attempt);
+        } else {
+            self.attempts.set_overdue(attempt);
+            self.request_cancel(now, attempt);
+        }
+    }
+
+    /// Fires timers, abandons the attempts of silent runners, and reviews the tasks that cannot start.
+    pub fn tick(&mut self, now: Now) {
+        self.fire_timers(now);
+        self.fleet.tick(now.at);
+        self.expire_extensions(now);
+        self.fence_silent(now);
+        self.fail_unplaceable(now);
+        self.hook_slots.recheck();
+        self.review_holds(now);
+    }
+
+    /// Purges finished tasks that need not be kept any longer, and has their payloads and output deleted.
+    pub fn purge(&mut self, now: Now) {
+        if self.has_pending_completions() {
+            return;
+        }
+        self.db.store_final_states(self.has_level(level::THIRD));
+        self.enable_archive();
+        self.review_archive_grace(now);
+        let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);
+        let mut outputs = Vec::new();
+        for task in self.db.expire(&retention, now.wall_ms, EXPIRE_MAX) {
+            if task.spec.kind == task_spec::EXEC {
+                let attempts = task.attempts.iter();
+                outputs.extend(attempts.map(|it| (it.node.clone(), attempt_id(task.id(), it.number))));
+            }
+            self.effects.extend(task.bodies().cloned().map(Effect::DeleteBody));
+        }
+        if !outputs.is_empty() {
+            self.effects.push(Effect::DeleteOutputs(outputs));
+        }
+    }
+
+    /// Handles the timers that are due. If there are more than [`FIRED_MAX`], the rest follows soon.
+    pub(super) fn fire_timers(&mut self, now: Now) {
+        self.fire_rate_timers(now);
+        for _ in 0..FIRED_MAX {
+            let Some(timer) = self.waiting.next_due(now.at) else { return };
+            match timer {
+                Timer::Due(id) => {
+                    if self.db.get(id).is_some_and(|task| task.state() == TaskState::Scheduled) {
+                        self.db.change(id, |task| task.transition(Transition::Queue));
+                    }
+                    self.enqueue(now, id);
+                }
+                Timer::QueueDeadline(id) => self.expire_queue_wait(now, id),
+                Timer::Overdue(attempt) => self.overdue(now, attempt),
+                Timer::RunTimeout(id) => self.stop_run(now, id, true),
+                Timer::Drained(key) => self.deadline_passed(key),
+            }
+        }
+    }
+}

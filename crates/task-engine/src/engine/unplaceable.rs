@@ -1,0 +1,134 @@
+//! Tasks that no node of the cluster would run, because of the user or the capabilities that their commands request. They fail soon
+//! after their submission.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use placement::{Need, Now, Runner, asks_for_abilities};
+use proto::api::ApiError;
+use proto::operate::NodeState;
+use proto::placing::Placing;
+use proto::task::{TaskSpec, TaskState};
+use proto::{NodeId, TaskId, level};
+use task_store::Task;
+
+use super::Engine;
+
+/// Time for which a task waits although no node can run it, because a suitable node may just be joining the cluster.
+const JOINING: Duration = Duration::from_secs(2);
+
+/// Upper bound on the number of tasks that are checked in one turn for whether any node can run them.
+const CHECKS_MAX: usize = 1_024;
+
+/// Maximum length of the explanation why no node can run a task, in bytes.
+const NOTE_BYTES_MAX: usize = 500;
+
+impl Engine {
+    /// Checks whether a command may request capabilities of its node, such as limits on its memory.
+    ///
+    /// # Errors
+    /// Not all members of the cluster support this, so the task could come to a node that rejects it.
+    pub fn check_capabilities(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        if !asks_for_abilities(spec) {
+            return Ok(());
+        }
+        self.require(level::ABILITIES, level::ABILITIES_ARE)
+    }
+
+    /// Has a task checked again soon, if no node seems to offer the user or the capabilities that its command requests.
+    pub(super) fn check_placement(&mut self, now: Now, id: TaskId) {
+        let Some(placing) = self.db.get(id).and_then(|task| task.spec.rules().placing.as_deref()) else {
+            return;
+        };
+        let seen =
+            || self.fleet.iter().map(|(_, runner)| runner).filter(|runner| runner.acknowledged.is_some());
+        let by_user = seen().any(|runner| runner.allows_user(placing.user.as_deref()));
+        let can = |capability: &String| seen().any(|runner| runner.lacks(capability).is_none());
+        if !by_user || !placing.abilities.iter().all(can) {
+            self.waiting.recheck_placement(id, now.at + JOINING);
+        }
+    }
+
+    /// Marks tasks as failed if no node of the cluster can run their commands.
+    pub(super) fn fail_unplaceable(&mut self, now: Now) {
+        for id in self.waiting.take_unplaceable(now.at, CHECKS_MAX) {
+            let Some(task) = self.db.get(id).filter(|task| task.state() == TaskState::Queued) else {
+                continue;
+            };
+            let Some(placing) = task.spec.rules().placing.as_deref() else { continue };
+            let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
+            if members().next().is_none() || members().any(|(_, runner)| runner.acknowledged.is_none()) {
+                // Some members have yet to report what they offer.
+                self.waiting.recheck_placement(id, now.at + JOINING);
+                continue;
+            }
+            let Some(mut note) = self.why_unplaceable(now, placing) else { continue };
+            note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
+            self.abort(now, id, TaskState::Failed, &note);
+        }
+    }
+
+    /// Explains why no node of the cluster can run the command. Returns `None` if a node can, or if a node that is absent now could
+    /// do so within the last week.
+    fn why_unplaceable(&self, now: Now, placing: &Placing) -> Option<String> {
+        let was_offered = |what: &str| self.db.meta().was_offered(what, now.wall_ms);
+        let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
+        let user = placing.user.as_deref().filter(|user| {
+            !was_offered(user) && !self.fleet.iter().any(|(_, runner)| runner.allows_user(Some(user)))
+        });
+        if let Some(user) = user {
+            return Some(format!(
+                "no node can run commands as user {user:?} (checked {}): the user is not listed in \
+                 exec.users, the user does not exist, or taskd is not running as root",
+                level::names(members().map(|(node, _)| node))
+            ));
+        }
+        let capability = placing.abilities.iter().find(|capability| {
+            !was_offered(capability)
+                && !self.fleet.iter().any(|(_, runner)| runner.lacks(capability).is_none())
+        })?;
+        Some(why_unsupported(capability, members()))
+    }
+
+    /// Returns the reason why the node of a waiting task on all nodes cannot run it, and the time since which that is known to
+    /// be so. Returns `None` for any other task.
+    pub fn unavailability(&self, now: Now, task: &Task) -> Option<(String, Option<u64>)> {
+        let node = task
+            .step_of()?
+            .node
+            .as_ref()
+            .filter(|_| matches!(task.state(), TaskState::Queued | TaskState::Retrying))?;
+        let runner = self.fleet.get(node);
+        let absent_ms =
+            || self.settings.absent.borrow().iter().find(|it| it.node == *node).map(|it| it.since_ms);
+        let (problem, since_ms) = match self.node_state(now, node, runner) {
+            NodeState::Gone => ("is absent", absent_ms()),
+            NodeState::Draining | NodeState::Drained => {
+                ("is drained", self.db.settings().drain(node).map(|it| it.said.at_ms))
+            }
+            NodeState::Silent => ("is not responding", None),
+            NodeState::Stopping => ("is shutting down or has a fault", None),
+            NodeState::Ready if runner.is_some_and(|runner| runner.suits(&Need::of(&task.spec))) => {
+                return None;
+            }
+            NodeState::Ready => {
+                ("lacks a label, user, secret, capability or slot that the task requires", None)
+            }
+        };
+        Some((format!("node {node} {problem}"), since_ms))
+    }
+}
+
+/// Lists the reasons why the nodes lack a capability, each with the names of the nodes to which it applies.
+pub(crate) fn why_unsupported<'a>(
+    capability: &str,
+    nodes: impl Iterator<Item = (&'a NodeId, &'a Runner)>,
+) -> String {
+    let mut reasons: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
+    for (node, runner) in nodes {
+        reasons.entry(runner.lacks(capability).unwrap_or_default()).or_default().push(node);
+    }
+    let reasons =
+        reasons.iter().map(|(why, nodes)| format!("{}: {why}", level::names(nodes.iter().copied())));
+    format!("no node supports {capability} ({})", reasons.collect::<Vec<_>>().join("; "))
+}

@@ -1,0 +1,321 @@
+//! Explains why a queued task is not assigned.
+
+use std::collections::BTreeSet;
+
+use placement::{Need, Now, Runner};
+use proto::runner::NodeFault;
+use proto::task::TaskSpec;
+use proto::{AttemptId, NodeId};
+use task_store::Task;
+
+use super::Engine;
+use super::unplaceable::why_unsupported;
+use crate::describe::{Reason, attribution, bounded};
+
+/// Upper bound on the number of tasks ahead in the queue that an explanation counts.
+const AHEAD_MAX: usize = 10_000;
+
+const LIST: &str = "taskd worker list";
+
+impl Engine {
+    /// Explains why a task with this specification gets no node. `task` is the queued task, if there is one.
+    pub fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Reason {
+        let need = Need::of(spec);
+        if let Some(said) = self.db.settings().paused() {
+            return (
+                format!("the cluster was paused {}; no new tasks start", attribution(now, said)),
+                Some("taskd cluster resume".to_owned()),
+            );
+        }
+        if need.worker.is_some() {
+            return self.why_no_worker(now, &need, task);
+        }
+        let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
+        if present.is_empty() {
+            return (
+                "the cluster has no members".to_owned(),
+                Some("taskd serve --config FILE (on a node)".to_owned()),
+            );
+        }
+        let seen: Vec<_> = present.iter().filter(|(_, runner)| runner.acknowledged.is_some()).collect();
+        if seen.is_empty() {
+            return (
+                format!(
+                    "the leader has not yet received a heartbeat from any of the {} nodes",
+                    present.len()
+                ),
+                Some("taskd cluster status".to_owned()),
+            );
+        }
+        if !seen.iter().any(|(_, runner)| runner.capacity.kinds.contains(&need.kind)) {
+            return (
+                format!("no node runs tasks of kind {:?}", need.kind),
+                Some(format!(
+                    "start a node that runs this kind, or enable {:?} in a node configuration file and \
+                     restart that node",
+                    need.kind
+                )),
+            );
+        }
+        let able = |capability: &String| seen.iter().any(|(_, runner)| runner.lacks(capability).is_none());
+        if let Some(capability) = need.abilities.iter().find(|capability| !able(capability)) {
+            return (
+                why_unsupported(capability, seen.iter().map(|(node, runner)| (*node, *runner))),
+                Some(format!("start a node that supports {capability}, or submit the task without it")),
+            );
+        }
+        if !seen.iter().any(|(_, runner)| runner.suits(&need)) {
+            return why_unsuited(&need, seen.iter().map(|(_, runner)| *runner));
+        }
+        let suiting: Vec<_> = seen.iter().filter(|(_, runner)| runner.suits(&need)).collect();
+        let drained: Vec<_> =
+            suiting.iter().filter(|(_, runner)| runner.drained()).map(|(node, _)| *node).collect();
+        let takes =
+            |runner: &Runner| !runner.capacity.draining && !runner.drained() && runner.fault().is_none();
+        let taking = suiting.iter().filter(|(_, runner)| takes(runner));
+        let slots: u32 = taking.clone().map(|(_, runner)| runner.capacity.slots).sum();
+        if taking.count() == 0 {
+            let unhealthy = suiting.iter().find_map(|(node, runner)| Some((*node, runner.fault()?)));
+            return match (unhealthy, drained.first()) {
+                (Some((node, fault)), _) => why_unhealthy(node, fault, suiting.len()),
+                (None, Some(node)) => self.why_drained(now, node, drained.len()),
+                (None, None) => ("all eligible nodes are shutting down".to_owned(), None),
+            };
+        }
+        if slots == 0 {
+            return ("the eligible nodes have no slots".to_owned(), None);
+        }
+        let Some(task) = task else { return ("no eligible node is accepting tasks".to_owned(), None) };
+        if let Some(reason) = self.why_held(now, &need, task) {
+            return reason;
+        }
+        let taking = || suiting.iter().filter(|(_, runner)| takes(runner)).map(|(_, runner)| runner.free());
+        let slots = if taking().all(|free| free == 0) {
+            format!("all {slots} slots on eligible nodes are busy")
+        } else if taking().all(|free| free < need.slots) {
+            let most = taking().max().unwrap_or(0);
+            format!(
+                "the task needs {} slots on one node, but no eligible node has more than {most} free",
+                need.slots
+            )
+        } else {
+            "the task is about to be assigned".to_owned()
+        };
+        let drained = match drained.as_slice() {
+            [] => String::new(),
+            nodes => format!("; drained nodes (see taskd node list): {}", names(nodes.iter().copied())),
+        };
+        (
+            format!("{slots}; {}{drained}", self.tasks_ahead(task)),
+            Some("submit the task with a higher --priority, or add nodes or slots".to_owned()),
+        )
+    }
+
+    /// Explains why no node is available for such a task. Returns the cause and the hint.
+    pub fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, String) {
+        let need = Need::of(spec);
+        let suiting =
+            || self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
+        let mut unavailable =
+            suiting().filter(|(_, runner)| !runner.drained() && !runner.capacity.draining).peekable();
+        if unavailable.peek().is_some() {
+            let nodes = names(unavailable.map(|(node, _)| node));
+            return (
+                bounded(format!("the leader cannot dispatch to the eligible nodes ({nodes})")),
+                "check these nodes and their network; see taskd cluster status".to_owned(),
+            );
+        }
+        let (reason, hint) = self.why_unassigned(now, spec, None);
+        let hint = hint.map_or_else(|| "start a node that can run the task".to_owned(), bounded);
+        (bounded(reason), hint)
+    }
+
+    /// Explains why a task with this need gets no worker. `task` is the queued task, if there is one.
+    fn why_no_worker(&self, now: Now, need: &Need, task: Option<&Task>) -> Reason {
+        let kind = &need.kind;
+        if self.fleet.workers_for(need).next().is_none() {
+            return (
+                format!("no worker for kind {kind:?} is connected"),
+                Some(format!("start a worker that runs this kind; see {LIST}")),
+            );
+        }
+        let eligible = || self.fleet.available(need, now.at).map(|(_, runner)| runner);
+        if eligible().next().is_none() {
+            return (
+                format!(
+                    "no worker for kind {kind:?} has the required labels and slots and is accepting tasks"
+                ),
+                Some(format!("start a worker that meets the task's requirements; see {LIST}")),
+            );
+        }
+        let Some(task) = task else {
+            return ("no worker is accepting tasks".to_owned(), Some(LIST.to_owned()));
+        };
+        if let Some(reason) = self.why_held(now, need, task) {
+            return reason;
+        }
+        if eligible().any(|runner| runner.free() >= need.slots) {
+            return ("the task is about to be assigned".to_owned(), None);
+        }
+        let slots: u64 = eligible().map(|runner| u64::from(runner.capacity.slots)).sum();
+        (
+            format!(
+                "all {slots} slots of the workers for kind {kind:?} are busy; {}",
+                self.tasks_ahead(task)
+            ),
+            Some("submit the task with a higher --priority, or add workers".to_owned()),
+        )
+    }
+
+    /// Explains why a queued task cannot start even with a free slot. `None` if it can.
+    fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Reason> {
+        if let Some(reason) = self.why_quota(need).or_else(|| self.why_no_space(task)) {
+            return Some(reason);
+        }
+        if let Some(limit) = self.exhausted(&task.spec.rules().limits) {
+            return Some(self.why_limited(&limit.key, limit.max));
+        }
+        if let Some(reason) = self.why_not_unique(task).or_else(|| self.why_rate_limited(now, task)) {
+            return Some(reason);
+        }
+        let other = self.waiting.holders(&self.overlap_lock(task)?.key).next()?;
+        Some((
+            format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
+            Some(format!("taskd task why {}", other.task)),
+        ))
+    }
+
+    /// Explains that a lock is held or a limit is reached.
+    pub fn why_limited(&self, key: &str, max: u32) -> Reason {
+        let mut holders = self.waiting.holders(key);
+        let count = holders.len();
+        let Some(attempt) = holders.next() else {
+            return ("the task is about to be assigned".to_owned(), None);
+        };
+        let by = self.describe_holder(attempt);
+        let reason = if max == 1 {
+            format!("lock {key:?} is held by {by}")
+        } else {
+            format!("limit {key:?} has been reached: {count} tasks are running (limit {max}), including {by}")
+        };
+        (reason, Some(format!("taskd task why {}", attempt.task)))
+    }
+
+    /// Describes the attempt or run that holds a lock.
+    fn describe_holder(&self, holder: AttemptId) -> String {
+        match self.attempts.get(holder) {
+            Some(open) if open.is_on_worker => format!("task {} on worker {}", holder.task, open.node),
+            Some(open) => format!("task {} on node {}", holder.task, open.node),
+            None => format!("run {}", holder.task),
+        }
+    }
+
+    /// Describes the position of a task in the queue.
+    fn tasks_ahead(&self, task: &Task) -> String {
+        let ahead = self.queue.ahead(self.place(task), AHEAD_MAX);
+        let many = if ahead >= AHEAD_MAX { "more than " } else { "" };
+        let turns = match task.spec.rules().keys.as_ref().and_then(|keys| keys.fair.as_ref()) {
+            Some(key) => {
+                let own = self.queue.ahead_in_flow(self.place(task), AHEAD_MAX);
+                format!(" ({own} with the same fairness key {key:?}, which takes turns with other keys)")
+            }
+            None => String::new(),
+        };
+        format!("tasks ahead in the queue: {many}{ahead}{turns}")
+    }
+
+    /// Explains that all `count` nodes that could run the task are drained, and names `node` as an example.
+    fn why_drained(&self, now: Now, node: &NodeId, count: usize) -> Reason {
+        let drain =
+            self.db.settings().drain(node).map(|drain| attribution(now, &drain.said)).unwrap_or_default();
+        let others = match count {
+            0 | 1 => String::new(),
+            2 => "; the other eligible node is also drained".to_owned(),
+            _ => format!("; the {} other eligible nodes are also drained", count - 1),
+        };
+        let only = if count > 1 { "" } else { ", the only eligible node," };
+        (format!("{node}{only} was drained {drain}{others}"), Some(format!("taskd node undrain {node}")))
+    }
+
+    /// Explains that the quota for tasks of this kind is used up. Returns `None` if it is not.
+    fn why_quota(&self, need: &Need) -> Option<Reason> {
+        let kind = &need.kind;
+        let (running, quota) = self.fleet.of_kind(kind)?;
+        if let Some(max) = quota.running.filter(|max| running >= *max) {
+            return Some((
+                format!("quota reached: {running} tasks of kind {kind:?} are running (limit {max})"),
+                Some(format!("taskd quota set {kind} --running N")),
+            ));
+        }
+        let max = quota.per_node.filter(|_| self.fleet.kind_is_full_on_all(need))?;
+        Some((
+            format!("per-node quota reached: every eligible node is running {max} tasks of kind {kind:?}"),
+            Some(format!("taskd quota set {kind} --per-node N")),
+        ))
+    }
+}
+
+/// Explains that all `count` nodes that could run the task have faults, and describes that of `node`.
+fn why_unhealthy(node: &NodeId, fault: &NodeFault, count: usize) -> Reason {
+    let others = if count > 1 {
+        format!("; none of the {count} eligible nodes is accepting tasks")
+    } else {
+        String::new()
+    };
+    (
+        format!("waiting for a healthy node: {node} {}{others}", fault.words),
+        Some(format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy)),
+    )
+}
+
+/// Explains that there are nodes for this kind of task, but none with the labels, slots or user that the task requires.
+fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> Reason {
+    let mut terms: Vec<_> = need.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    terms.extend(need.terms.iter().map(ToString::to_string));
+    let of_kind: Vec<_> = runners.filter(|runner| runner.capacity.kinds.contains(&need.kind)).collect();
+    let user = need.user.as_deref();
+    if let Some(user) = user.filter(|user| !of_kind.iter().any(|runner| runner.allows_user(Some(user)))) {
+        return (
+            format!("no available node can run commands as user {user:?}"),
+            Some(format!(
+                "add {user:?} to exec.users on a node where taskd runs as root, or start a node that \
+                 already allows this user"
+            )),
+        );
+    }
+    let most = of_kind.iter().map(|runner| runner.capacity.slots).max().unwrap_or(0);
+    if most < need.slots {
+        return (
+            format!(
+                "the task needs {} slots on one node, but no node that runs tasks of kind {:?} has \
+                 more than {most}",
+                need.slots, need.kind
+            ),
+            Some(
+                "start a node with enough slots, raise node.slots on a node, or submit the task with \
+                 fewer --slots"
+                    .to_owned(),
+            ),
+        );
+    }
+    let slots = if need.slots > 1 { format!(" and has {} slots", need.slots) } else { String::new() };
+    let terms = terms.join(", ");
+    (
+        format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind),
+        Some(match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
+            Some((_, node)) => format!(
+                "start taskd on {node} and check its labels; if the node was renamed, use the new \
+                 name from taskd node list"
+            ),
+            None => format!(
+                "start or label a node that matches {terms}; see taskd node list for the current labels"
+            ),
+        }),
+    )
+}
+
+/// Returns the names of the nodes as a list for messages.
+fn names<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
+    let names: BTreeSet<&str> = nodes.map(NodeId::as_str).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,163 @@
+//! Responses to workers: the attempts to start and to stop.
+
+use attempts::{OpenSync, Sent, WorkerId};
+use coord::log::BodyRef;
+use placement::Now;
+use proto::task::{LostPolicy, TaskState};
+use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, TaskResult, WorkerStart};
+use proto::{AttemptId, NodeId};
+use task_store::{INPUTS_MAX, Task};
+
+use crate::engine::Engine;
+use crate::engine::log_space::LogState;
+use crate::engine::results::result_bytes;
+use crate::incomplete::{InStart, Incomplete};
+
+/// Size of a start without its payload, checkpoint and inputs, in bytes.
+const START_BYTES: usize = 400;
+
+/// A start with its size in bytes, and with the bodies of its payload (`None`) and inputs.
+struct Prepared {
+    start: WorkerStart,
+    bodies: Vec<(Option<usize>, BodyRef)>,
+    bytes: usize,
+}
+
+impl Engine {
+    /// Closes a worker's open request. Returns the response without starts, and the attempts for [`add_start`](Self::add_start).
+    pub fn begin_response(
+        &mut self,
+        now: Now,
+        name: &NodeId,
+        log: LogState,
+    ) -> Option<(SyncResponse, Vec<AttemptId>)> {
+        let (id, open) = self.close_sync(now, name)?;
+        let mut response = SyncResponse::default();
+        let starts =
+            (log != LogState::Stalled).then(|| self.add_cancellations(now, &id, open, &mut response));
+        let worker = self.sessions.get_mut(name)?;
+        response.worker = name.to_string();
+        response.registered = !std::mem::replace(&mut worker.is_registered, true);
+        response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
+        Some((response, starts.unwrap_or_default()))
+    }
+
+    /// Adds acknowledgments and cancellations to a response. Returns the attempts to start.
+    fn add_cancellations(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        open: OpenSync,
+        response: &mut SyncResponse,
+    ) -> Vec<AttemptId> {
+        let OpenSync { holding, acknowledged, .. } = open;
+        response.acknowledged = acknowledged;
+        response.cancel = holding.iter().copied().filter(|attempt| !self.is_wanted(id, *attempt)).collect();
+        let mut starts = Vec::new();
+        for attempt in self.attempts.on(&id.name, id.incarnation) {
+            let is_unsent = self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent);
+            let Some(task) = self.db.get(attempt.task).filter(|_| !holding.contains(&attempt)) else {
+                continue;
+            };
+            // The node has authorized the kinds of this request, not those of earlier ones.
+            let runs_kind =
+                self.fleet.get(&id.name).is_some_and(|it| it.capacity.kinds.contains(&task.spec.kind));
+            if runs_kind && self.is_wanted(id, attempt) {
+                starts.push(attempt);
+            } else if is_unsent {
+                self.never_started(now, attempt, "the attempt was no longer needed");
+            } else {
+                response.cancel.push(attempt);
+            }
+        }
+        if let Some(worker) = self.sessions.get_mut(&id.name) {
+            worker.cancelling = response.cancel.iter().copied().collect();
+            worker.deferred.retain(|attempt, _| holding.contains(attempt));
+        }
+        starts
+    }
+
+    /// Returns true if the attempt is assigned to this session and is to run to its end.
+    pub(crate) fn is_wanted(&self, id: &WorkerId, attempt: AttemptId) -> bool {
+        let open = self.attempts.get(attempt).filter(|open| open.incarnation == id.incarnation);
+        open.is_some_and(|open| !(open.overdue || open.ending || open.evicted))
+            && self.db.get(attempt.task).is_some_and(|task| task.state() == TaskState::Running)
+    }
+
+    /// Adds a start to a response, and returns its size in bytes. `inputs` are the outcomes of earlier steps. If the attempt cannot
+    /// be sent, fails it and returns `None`.
+    pub fn add_start(
+        &mut self,
+        now: Now,
+        attempt: AttemptId,
+        inputs: Vec<TaskResult>,
+        sync: &mut Incomplete<SyncResponse, InStart>,
+    ) -> Option<usize> {
+        let prepared = self.prepare(self.db.get(attempt.task)?, attempt, inputs);
+        let prepared = prepared.map_err(|message| self.fail_unsendable(now, attempt, message)).ok()?;
+        let index = sync.response.starts.len();
+        sync.bodies.extend(prepared.bodies.into_iter().map(|(input, body)| ((index, input), body)));
+        sync.response.starts.push(prepared.start);
+        if self.attempts.get(attempt).is_some_and(|open| open.sent == Sent::Unsent) {
+            self.attempts.set_sent(attempt, Sent::Unsure);
+            self.count_start(now, attempt);
+        }
+        Some(prepared.bytes)
+    }
+
+    /// Builds the start of an attempt.
+    ///
+    /// # Errors
+    /// The task's inputs exceed a limit, or it is the callback of a task that has been retried.
+    fn prepare(
+        &self,
+        task: &Task,
+        attempt: AttemptId,
+        mut inputs: Vec<TaskResult>,
+    ) -> Result<Prepared, String> {
+        let too_many = || format!("the task has more than {INPUTS_MAX} dependencies");
+        let failed = self.failed_task_of(task);
+        if let Some(retried) = failed.filter(|failed| !failed.state().is_failure()) {
+            return Err(format!("the failed task {} has been retried", retried.id()));
+        }
+        let source = failed.unwrap_or(task);
+        let mut bodies: Vec<_> = source.body.iter().map(|body| (None, body.clone())).collect();
+        let mut bytes = inputs.iter().map(result_bytes).sum();
+        for (index, input) in self.db.inputs(task).ok_or_else(too_many)?.into_iter().enumerate() {
+            let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
+            let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });
+            bytes += found.bytes;
+            if bytes > INPUTS_BYTES_MAX {
+                return Err(format!(
+                    "the results of the task's dependencies exceed {INPUTS_BYTES_MAX} bytes: put the data on \
+                     shared storage and return its location"
+                ));
+            }
+            bodies.extend(found.body.map(|body| (Some(index), body)));
+            inputs.push(found.result);
+        }
+        let token = task.attempt(attempt.number).map_or(self.settings.token, |attempt| attempt.token);
+        let checkpoint =
+            task.checkpoint.as_deref().map(|kept| String::from_utf8_lossy(kept.as_bytes()).into_owned());
+        bytes += START_BYTES + checkpoint.as_ref().map_or(0, String::len);
+        bytes += source.body.as_ref().map_or(source.spec.payload.len(), |body| body.bytes() as usize);
+        let start = WorkerStart {
+            attempt,
+            kind: task.spec.kind.clone(),
+            payload: String::from_utf8_lossy(&source.spec.payload).into_owned(),
+            token: format!("{}:{}:{attempt}", token.cluster, token.epoch),
+            retries_left: task.spec.retries.max.saturating_sub(task.failed.saturating_add(task.lost)),
+            submitted_ms: task.submitted_ms,
+            checkpoint,
+            run_timeout_ms: task.spec.run_timeout_ms,
+            progress_timeout_ms: task.spec.rules().progress_timeout_ms,
+            isolate: Some(task.isolated || task.spec.on_lost == LostPolicy::Fail),
+            failure: failed.and_then(|_| inputs.pop()).map(Box::new),
+            inputs,
+            stop_grace_ms: task.spec.rules().stop_grace_ms,
+            origin: self.origin_of(task).cloned().map(Box::new),
+            step: task.spec.rules().step.clone(),
+        };
+        Ok(Prepared { start, bodies, bytes })
+    }
+}

@@ -1,0 +1,37 @@
+//! Common API errors.
+
+use proto::api::{ApiError, ApiErrorKind};
+
+/// Reasons why a submitted task was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    /// The task failed validation.
+    Invalid,
+    /// As many tasks wait or run as may.
+    Queue,
+    /// The quota of the task's kind is used up.
+    Quota,
+    /// The task log's budget is used up.
+    Log,
+    /// ZooKeeper takes no writes, or too many large payloads are being written.
+    Busy,
+}
+
+/// Returns the error for an invalid request.
+pub fn invalid(error: impl ToString) -> ApiError {
+    ApiError::new(ApiErrorKind::Invalid, error.to_string())
+}
+
+/// Returns the error for a submission when the task log has no room left.
+pub fn log_full() -> ApiError {
+    ApiError::new(
+        ApiErrorKind::Full,
+        "the task log budget is exhausted; nothing was queued. Wait for tasks to finish, cancel some, \
+         or raise tasks.log_bytes_budget, then try again",
+    )
+}
+
+/// Returns the error for a request that a later one of the same session has replaced.
+pub fn superseded() -> ApiError {
+    ApiError::new(ApiErrorKind::Conflict, "the request was superseded by a later request of the same session")
+}

@@ -1,0 +1,84 @@
+//! The life of tasks on the leader, without I/O: admission, dependencies, locks, attempts, fences, retries and purging.
+//!
+//! ```text
+//!  requests, reports, time ─▶ Engine ─▶ changes for the log, and effects that follow their commit
+//!                             │    ▲
+//!                   TaskEvent ▼    │ Control
+//!                  schedules, runs, notices
+//! ```
+//!
+//! The engine never calls a controller. Controllers read its [events](task_store::TaskEvent), query it through `&Engine`, and
+//! change it through [`Control`]. Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
+//!
+//! **Invariant:** an attempt number is never used twice, not even when no runner began it.
+//!
+//! **Invariant:** a fenced attempt is followed by another only when (a) its runner has confirmed that nothing of it runs, (b) every
+//! right to run that its runner may hold has expired and the task's disconnect tolerance has passed since, with an allowance for
+//! drift, (c) a later incarnation of that runner has reported that its predecessor's attempts are terminated, or (d) an operator
+//! has released the node.
+//!
+//! **Invariant:** the passing of time frees a fenced attempt only after this node's ledger has recorded the abandonment, which it
+//! does not do while a failsafe promise may be in force (`engine::abandonment`).
+//!
+//! **Invariant:** a node that is not a member keeps its attempts while it sends heartbeats, and is given no new ones.
+//!
+//! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
+//!
+//! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined, and
+//! its unconfirmed starts are revoked through the heartbeat responses (`engine::revocations`).
+//!
+//! **Invariant:** where a node has told a leader of processes that it may not terminate, the passing of time alone does not free
+//! their attempt.
+//!
+//! **Invariant:** a task whose success was acknowledged to its runner is never run again. It becomes `succeeded` even
+//! if it had been abandoned as lost, dead or cancelled. No other final state changes without a request.
+//!
+//! **Invariant:** a hook slot holds only a hook. The use of hook slots follows from the open attempts and is not stored.
+//!
+//! **Invariant:** retention changes no outcome. The final state of a purged task is written before its tombstone, and a task
+//! that reuses an expired ID never takes an outcome or output that a node has retained under that ID.
+//!
+//! **Invariant:** the ID and the range of a batch are committed before the archive receives it, so every leader writes a batch under
+//! the same name (`engine::archive`).
+//!
+//! **Choice:** a lost attempt counts as an attempt. A task may lose up to `max(retries, 3)` before it is dead, so that
+//! one without retries survives a lost node, and one that takes its nodes down comes to an end. Starts that no runner began do
+//! not count.
+
+mod archive_grace;
+mod dependency_order;
+mod describe;
+mod effect;
+mod engine;
+mod errors;
+mod incomplete;
+mod retry;
+mod settings;
+mod waiting;
+
+pub use placement::Now;
+
+pub use self::dependency_order::dependencies_first;
+pub use self::describe::{
+    Reason, attribution, bounded, by_clause, label, last_end, leftovers_clause, span, why_finished,
+};
+pub use self::effect::Effect;
+pub use self::engine::admission::check_record_size;
+pub use self::engine::control::runs::RunClaim;
+pub use self::engine::control::{Annotation, Control};
+pub use self::engine::hook_dispatch::HOOK_LIMIT;
+pub use self::engine::hook_environment::{Inherited, json_bytes};
+pub use self::engine::job_definitions::Definition;
+pub use self::engine::locks::{concurrency_key, lock_key};
+pub use self::engine::log_space::LogState;
+pub use self::engine::operations::stamp;
+pub use self::engine::requeue::Unmet;
+pub use self::engine::restore::{RestoreOptions, deferral};
+#[cfg(feature = "testing")]
+pub use self::engine::testing;
+pub use self::engine::workers::WorkerSync;
+pub use self::engine::{Engine, FRESH_HEARTBEATS};
+pub use self::errors::{Rejection, invalid, log_full, superseded};
+pub use self::incomplete::{InStart, InView, Incomplete};
+pub use self::settings::{OnFailure, Settings};
+pub use self::waiting::Waiting;

@@ -1,0 +1,174 @@
+//! Conditions that tasks wait for other than a slot, and the timers of the term.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use clock::Instant;
+use proto::task::TaskState;
+use proto::{AttemptId, TaskId};
+
+use crate::effect::{Completion, Timer};
+
+/// Everything that tasks can wait for besides a free slot, and all timers.
+#[derive(Debug, Default)]
+pub struct Waiting {
+    /// Times at which the pauses of scheduled and retrying tasks end.
+    delayed: BTreeMap<TaskId, Instant>,
+    /// Times at which waiting tasks reach their queue timeouts.
+    queue_deadlines: BTreeMap<TaskId, Instant>,
+    /// Tasks that no node seems able to run, with the time of the next check.
+    unplaceable: BTreeMap<TaskId, Instant>,
+    /// For each task on which others depend, the tasks that wait for it.
+    dependents: BTreeMap<TaskId, BTreeSet<TaskId>>,
+    /// Ends of tasks that have yet to be passed on to the tasks that wait for them.
+    completions: VecDeque<Completion>,
+    /// For each lock or limit, the attempts that hold it.
+    holders: BTreeMap<String, BTreeSet<AttemptId>>,
+    /// Deadlines after which attempts on drained nodes are terminated, by the keys of the nodes' records.
+    drain_deadlines: BTreeMap<u128, Instant>,
+    timers: BTreeSet<(Instant, Timer)>,
+}
+
+impl Waiting {
+    /// Makes a task wait until the given time.
+    pub(crate) fn delay(&mut self, task: TaskId, at: Instant) {
+        self.delayed.insert(task, at);
+        self.timers.insert((at, Timer::Due(task)));
+    }
+
+    /// Ends the pause of a task early. Returns false if the task was not in a pause.
+    pub(crate) fn end_delay(&mut self, task: TaskId) -> bool {
+        let Some(at) = self.delayed.remove(&task) else { return false };
+        self.timers.remove(&(at, Timer::Due(task)));
+        true
+    }
+
+    /// Returns the end of a task's delay or backoff.
+    pub fn delayed_until(&self, task: TaskId) -> Option<Instant> {
+        self.delayed.get(&task).copied()
+    }
+
+    /// Sets the time at which a waiting task reaches its queue timeout.
+    pub(crate) fn set_queue_deadline(&mut self, task: TaskId, at: Instant) {
+        self.clear_queue_deadline(task);
+        self.queue_deadlines.insert(task, at);
+        self.timers.insert((at, Timer::QueueDeadline(task)));
+    }
+
+    pub(crate) fn clear_queue_deadline(&mut self, task: TaskId) {
+        if let Some(at) = self.queue_deadlines.remove(&task) {
+            self.timers.remove(&(at, Timer::QueueDeadline(task)));
+        }
+    }
+
+    /// Sets the time at which to check again whether any node can run the task.
+    pub(crate) fn recheck_placement(&mut self, task: TaskId, at: Instant) {
+        self.unplaceable.insert(task, at);
+    }
+
+    /// Returns up to `max` tasks for which it is time to check whether any node can run them.
+    pub(crate) fn take_unplaceable(&mut self, now: Instant, max: usize) -> Vec<TaskId> {
+        let due = self.unplaceable.iter().filter(|(_, at)| **at <= now).map(|(task, _)| *task);
+        let due: Vec<_> = due.take(max).collect();
+        for task in &due {
+            self.unplaceable.remove(task);
+        }
+        due
+    }
+
+    /// Makes the task `dependent` wait for the end of `task`.
+    pub(crate) fn add_dependent(&mut self, task: TaskId, dependent: TaskId) {
+        self.dependents.entry(task).or_default().insert(dependent);
+    }
+
+    pub(crate) fn remove_dependent(&mut self, task: TaskId, dependent: TaskId) {
+        if let Some(waiting) = self.dependents.get_mut(&task) {
+            waiting.remove(&dependent);
+            if waiting.is_empty() {
+                self.dependents.remove(&task);
+            }
+        }
+    }
+
+    /// Queues the event that a task has ended for all tasks that wait for it.
+    pub(crate) fn completed(&mut self, of: TaskId, end: TaskState) {
+        let dependents = self.dependents.remove(&of).unwrap_or_default();
+        self.completions.extend(dependents.into_iter().map(|to| Completion { to, of, end: Some(end) }));
+    }
+
+    pub(crate) fn push_completion(&mut self, completion: Completion) {
+        self.completions.push_back(completion);
+    }
+
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+
+    pub(crate) fn has_completions(&self) -> bool {
+        !self.completions.is_empty()
+    }
+
+    /// Makes an attempt hold the lock or limit `key`.
+    pub(crate) fn hold(&mut self, key: &str, attempt: AttemptId) {
+        self.holders.entry(key.to_owned()).or_default().insert(attempt);
+    }
+
+    pub(crate) fn release(&mut self, key: &str, attempt: AttemptId) {
+        if let Some(holders) = self.holders.get_mut(key) {
+            holders.remove(&attempt);
+            if holders.is_empty() {
+                self.holders.remove(key);
+            }
+        }
+    }
+
+    /// Returns the attempts that hold the lock or limit `key`.
+    pub fn holders(&self, key: &str) -> impl ExactSizeIterator<Item = AttemptId> {
+        static NONE: BTreeSet<AttemptId> = BTreeSet::new();
+        self.holders.get(key).unwrap_or(&NONE).iter().copied()
+    }
+
+    /// Sets the time at which attempts on a drained node are terminated; none clears it. `key` is the key of the node's record.
+    pub(crate) fn set_drain_deadline(&mut self, key: u128, at: Option<Instant>) {
+        if let Some(before) = self.drain_deadlines.remove(&key) {
+            self.timers.remove(&(before, Timer::Drained(key)));
+        }
+        if let Some(at) = at {
+            self.drain_deadlines.insert(key, at);
+            self.timers.insert((at, Timer::Drained(key)));
+        }
+    }
+
+    pub(crate) fn set_timer(&mut self, at: Instant, timer: Timer) {
+        self.timers.insert((at, timer));
+    }
+
+    pub(crate) fn clear_timer(&mut self, at: Instant, timer: Timer) {
+        self.timers.remove(&(at, timer));
+    }
+
+    /// Returns true if the time of at least one timer has come.
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.timers.first().is_some_and(|(at, _)| *at <= now)
+    }
+
+    /// Removes and returns the next timer whose time has come.
+    pub(crate) fn next_due(&mut self, now: Instant) -> Option<Timer> {
+        if !self.is_due(now) {
+            return None;
+        }
+        let (_, timer) = self.timers.pop_first()?;
+        match timer {
+            Timer::Due(task) => _ = self.delayed.remove(&task),
+            Timer::QueueDeadline(task) => _ = self.queue_deadlines.remove(&task),
+            Timer::Drained(key) => _ = self.drain_deadlines.remove(&key),
+            Timer::Overdue(_) | Timer::RunTimeout(_) => {}
+        }
+        Some(timer)
+    }
+
+    /// Returns the number of timers.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn timers(&self) -> usize {
+        self.timers.len()
+    }
+}
