@@ -105,8 +105,13 @@ class Node:
                 raise RuntimeError(f"POST {path} returned {response.status}: {response.read()!r}")
             return json.load(response)
 
-    def cli(self, *args: str) -> str:
-        return run([self._taskd, *args], env={"TASKD_ADDR": self.address})
+    def attempts(self, task: str) -> list[Any]:
+        """Returns a task's attempts, without those that a worker declined or never received."""
+        view = self.get(f"/v1/tasks/{task}")
+        return [attempt for attempt in view["attempts"] if "never started" not in str(attempt.get("end"))]
+
+    def cli(self, *args: str, check: bool = True) -> str:
+        return run([self._taskd, *args], env={"TASKD_ADDR": self.address}, check=check)
 
 
 def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:

@@ -67,15 +67,17 @@ def find_program(variable: str, name: str) -> Path | None:
 
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Returns the environment for a child, without settings that could direct it to another cluster."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKD_")}
+    """Returns the environment for a child, without settings that could direct it to another server."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKD_", "PG"))}
     # Otherwise, each of the many Python processes would compile the SDK again.
     inherited.pop("PYTHONDONTWRITEBYTECODE", None)
     return {**inherited, **(extra or {})}
 
 
-def run(command: Command, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
-    """Runs a command that must succeed, and returns its standard output."""
+def run(
+    command: Command, cwd: Path | None = None, env: Mapping[str, str] | None = None, check: bool = True
+) -> str:
+    """Runs a command, and returns its standard output. With `check`, the command must succeed."""
     done = subprocess.run(
         command,
         cwd=cwd,
@@ -86,7 +88,7 @@ def run(command: Command, cwd: Path | None = None, env: Mapping[str, str] | None
         timeout=5 * DEADLINE_S,
         check=False,
     )
-    if done.returncode != 0:
+    if check and done.returncode != 0:
         raise RuntimeError(f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done.stdout
 
