@@ -1,9 +1,11 @@
 //! The sessions of external workers. Nothing here is stored: a new leader learns of a session from its next request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use clock::Instant;
+use proto::task::TaskSpec;
 use proto::worker::Session;
 use proto::{AttemptId, Incarnation, NodeId};
 use sha2::{Digest, Sha256};
@@ -13,6 +15,9 @@ const SESSIONS_MAX: usize = 20_000;
 
 /// Upper bound on the sessions of one caller and on the kinds in them, so that one application cannot lock out the others.
 const PER_CALLER_MAX: Usage = Usage { sessions: SESSIONS_MAX / 2, kinds: 500_000 };
+
+/// Upper bound on the declined functions that are retained for each worker.
+const DECLINED_MAX: usize = 128;
 
 /// Maximum length of the part of a worker's name that the worker chooses, in bytes.
 const NAME_BYTES_MAX: usize = 40;
@@ -82,6 +87,27 @@ pub struct Worker {
     pub deferred: BTreeMap<AttemptId, Instant>,
     /// The errors in the application's setup that the latest request has reported.
     pub problems: Vec<String>,
+    /// The time at which the worker last declined each function, by the hash of its kind and name.
+    declined: BTreeMap<u64, Instant>,
+}
+
+impl Worker {
+    /// Records that the worker has declined a task.
+    pub fn decline(&mut self, spec: &TaskSpec, now: Instant) {
+        if self.declined.len() >= DECLINED_MAX {
+            self.declined.pop_first();
+        }
+        self.declined.insert(function_key(spec), now);
+    }
+
+    /// Returns when the worker last declined a task with the same kind and name.
+    pub fn declined_at(&self, spec: &TaskSpec) -> Option<Instant> {
+        self.declined.get(&function_key(spec)).copied()
+    }
+}
+
+fn function_key(spec: &TaskSpec) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((&spec.kind, &spec.name))
 }
 
 /// A request that has not been responded to.
@@ -159,6 +185,7 @@ impl Sessions {
             cancelling: BTreeSet::new(),
             deferred: BTreeMap::new(),
             problems: Vec::new(),
+            declined: BTreeMap::new(),
         };
         self.workers.insert(id.name.clone(), worker);
     }

@@ -40,7 +40,8 @@ pub fn why_finished(task: &Task) -> (String, Option<String>) {
             retry,
         ),
         TaskState::Lost => {
-            (format!("the task's node was lost, and its on-lost policy is fail ({end})"), retry)
+            let what = if task.is_for_worker() { "attempt" } else { "node" };
+            (format!("the task's {what} was lost, and its on-lost policy is fail ({end})"), retry)
         }
         TaskState::TimedOut => {
             let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());

@@ -10,7 +10,7 @@ use attempts::{Open, Sent, attempt_id};
 use placement::{Head, Next, Now, queue_limit};
 use proto::task::Attempt;
 use proto::{AttemptId, NodeId, TaskId};
-use rand::seq::IteratorRandom;
+use rand::RngExt;
 use task_store::{Account, Task, Transition};
 
 use super::Engine;
@@ -143,10 +143,13 @@ impl Engine {
         let placing = rules.and_then(|rules| rules.placing.as_deref());
         let preferences = placing.filter(|placing| placing.spread.is_some() || !placing.prefer.is_empty());
         let declined = stored.filter(|it| it.is_for_worker() && it.never_started(it.attempt_count));
-        let node = if let Some(last) = declined.and_then(|task| task.attempts.last()) {
-            // Several workers may decline the task, so a fixed order might never reach the one that can run it.
-            let others = self.fleet.with_place(&need).filter(|node| **node != last.node);
-            others.choose(&mut self.rng).cloned().or(free)
+        let node = if let Some(task) = declined.filter(|task| task.attempt_count > 0) {
+            // Workers that have not declined such a task come first. Ties are random, because that record is bounded.
+            let declined_at = |name: &NodeId| self.sessions.get(name)?.declined_at(&task.spec);
+            self.fleet
+                .with_place(&need)
+                .min_by_key(|name| (declined_at(name), self.rng.random::<u32>()))
+                .cloned()
         } else if preferences.is_some() {
             self.fleet.best(&need, preferences).cloned()
         } else {

@@ -109,6 +109,9 @@ impl Engine {
             WorkerOutcome::Lost => (EndCause::LostByWorker.to_end(Some(&message())), Budget::Counts),
             WorkerOutcome::Released => (EndCause::ReleasedByWorker.to_end(detail.as_deref()), Budget::Moved),
             WorkerOutcome::Declined => {
+                if let Some((worker, task)) = self.sessions.get_mut(&id.name).zip(self.db.get(attempt.task)) {
+                    worker.decline(&task.spec, now.at);
+                }
                 // If the task waits, the worker can continue with other tasks.
                 if delay_ms.is_none_or(|ms| Duration::from_millis(ms) < DECLINED_PAUSE) {
                     self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);

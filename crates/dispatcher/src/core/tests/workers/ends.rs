@@ -52,7 +52,7 @@ fn a_declined_task_waits_and_finds_the_one_worker_that_can_run_it() {
     let id = leader.submit(TaskSpec { on_lost: LostPolicy::Fail, ..task(&[]) });
     let mut error = TaskError::default();
     error.message = "unknown function".to_owned();
-    for _ in 0..30 {
+    for _ in 0..workers.len() {
         workers.iter_mut().for_each(|worker| leader.send(worker).unwrap());
         leader.pass(500);
         let starts = workers.each_ref().map(|worker| leader.respond(worker).unwrap().starts);
