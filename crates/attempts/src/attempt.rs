@@ -117,7 +117,7 @@ mod tests {
         let lost = |reason: &str| AttemptEnd::Lost { reason: reason.to_owned() };
         let failed = AttemptEnd::Failed { message: "cannot execute \"x\"".to_owned() };
         let full = "its node cannot write below /d/runner: No space left on device";
-        // How it ended, whether the node is to blame, whether it had begun; what it costs, and what the record states of it.
+        // How it ended, whether the node is to blame, whether it had begun; what it costs, and what the record shows.
         let rows = [
             (AttemptEnd::Exited { code: 1 }, false, true, Budget::Counts, "exit 1"),
             (failed, false, false, Budget::Counts, "failed: cannot execute \"x\""),
@@ -130,7 +130,7 @@ mod tests {
                 "lost: never started: its node cannot write",
             ),
             (lost(full), true, true, Budget::NodeFailed { began: true }, "lost: its node cannot write"),
-            // As released runners say it.
+            // The text that released runners send.
             (
                 lost("the node was stopped"),
                 false,

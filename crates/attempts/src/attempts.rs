@@ -136,8 +136,9 @@ impl Attempts {
         }
     }
 
-    /// Assigns an unfinished attempt to the restarted daemon that continues with it. `incarnation` represents this daemon, `ended`
-    /// for its predecessors. Returns the number of slots that the attempt occupies, or none if no predecessor ran the attempt.
+    /// Assigns an unfinished attempt to the restarted daemon that continues with it. `incarnation` represents this daemon,
+    /// `ended` its predecessors. Returns the number of slots that the attempt occupies, or none if no predecessor ran the
+    /// attempt.
     pub fn adopt(
         &mut self,
         attempt: AttemptId,
@@ -255,13 +256,13 @@ impl Attempts {
         &mut self.fence
     }
 
-    /// Ends the longer times without contact with the leader that have passed, and returns their nodes.
+    /// Removes the expired extensions for planned restarts, and returns their nodes.
     pub fn expire_extensions(&mut self, now: Instant) -> Vec<NodeId> {
         self.fence.expire_extensions(now)
     }
 
-    /// Removes when heartbeats were last acknowledged, for incarnations that can run nothing any more. Those for which `keep` is true
-    /// are still retained.
+    /// Removes the heartbeat times of incarnations that can run nothing any more. Those for which `keep` is true
+    /// are retained.
     pub fn prune_responses(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
         let on = &self.on;
         self.fence.retain(now, |node, incarnation| {

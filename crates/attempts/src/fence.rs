@@ -206,7 +206,7 @@ impl Fence {
         self.extended.iter().map(move |(node, extension)| (node, extension.expires.since(now)))
     }
 
-    /// Ends the longer times for planned restarts that have passed, and returns their nodes.
+    /// Removes the expired extensions for planned restarts, and returns their nodes.
     pub fn expire_extensions(&mut self, now: Instant) -> Vec<NodeId> {
         let mut nodes = Vec::new();
         for (node, extension) in self.extended.extract_if(.., |_, extension| extension.until <= now) {

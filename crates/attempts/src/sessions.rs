@@ -110,7 +110,7 @@ fn function_key(spec: &TaskSpec) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((&spec.kind, &spec.name))
 }
 
-/// A request that has not been responded to.
+/// A request that awaits its response.
 #[derive(Debug, Default)]
 pub struct OpenSync {
     /// The attempts that the worker holds, including those with a deferred result.

@@ -56,7 +56,7 @@ pub struct Fleet {
     spread: BTreeMap<String, BTreeMap<NodeId, u32>>,
     /// Nodes that may have attempts waiting to be sent.
     outbox_due: BTreeSet<NodeId>,
-    /// Nodes to which the leader has queries.
+    /// Nodes with pending queries.
     query_due: BTreeSet<NodeId>,
     /// True if nodes may have left the cluster since the last [`take_gone`](Self::take_gone).
     gone_due: bool,
@@ -251,7 +251,7 @@ impl Fleet {
         let new = (!known || held.is_none()).then(|| self.new_grant());
         let grant = self.change(node, now, |runner| {
             if runner.incarnation != Some(incarnation) {
-                // A twin with the same name must not displace a member that lives.
+                // A daemon with the same name must not displace a running member.
                 let alive = runner.incarnation.filter(|incarnation| {
                     runner.member == Some(*incarnation)
                         && runner.acknowledged.is_some_and(|at| now.since(at) <= fresh)
@@ -267,7 +267,7 @@ impl Fleet {
             }
             runner.quarantine.record_heartbeat();
             runner.grant = new.unwrap_or(runner.grant);
-            // The response with a new grant could arrive behind the first start.
+            // The response with a new grant could arrive after the first start.
             runner.holds_grant = *held == Some(runner.grant);
             runner.address.clone_from(address);
             Some(runner.grant)
@@ -312,7 +312,7 @@ impl Fleet {
         self.change(node, now, |runner| runner.hold_until = Some(until));
     }
 
-    /// Counts the slots of a new attempt as occupied, if it is on the node's present incarnation.
+    /// Counts the slots of a new attempt as occupied, if it is on the node's current incarnation.
     pub fn take_slots(&mut self, node: &NodeId, incarnation: Incarnation, slots: u32, now: Instant) {
         self.change(node, now, |runner| {
             if runner.incarnation == Some(incarnation) {

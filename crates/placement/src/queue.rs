@@ -1,6 +1,6 @@
 //! Tasks that wait for a slot, in the order in which they should get one.
 //!
-//! Tasks with the same need (kind, labels, slots) form a *class*, and a pass examines only the first task of each. A check ends in
+//! Tasks with the same need (kind, labels, slots) form a *class*, and a pass examines only the first task of each. That check ends in
 //! one of three ways:
 //!
 //! - The task starts.
@@ -33,14 +33,14 @@ use self::parked::ParkedClasses;
 pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
 
-/// Number of a class, which is a group of waiting tasks with the same requirements to their node. Numbers are never reused.
+/// Number of a class, which is a group of waiting tasks with the same node requirements. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClassId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneId(u64);
 
-/// Waiting tasks that have the same requirements to their node.
+/// Waiting tasks that have the same node requirements.
 #[derive(Debug)]
 struct Class {
     need: Arc<Need>,
@@ -70,7 +70,7 @@ impl Class {
     }
 }
 
-/// Group of waiting tasks with the same requirements to their node, which also share locks or limits that were used up before.
+/// Group of waiting tasks with the same node requirements, which also share locks or limits that were used up before.
 #[derive(Debug)]
 struct Lane {
     class: ClassId,
@@ -116,7 +116,7 @@ pub enum Next {
     Node(NodeId),
 }
 
-/// The first of several waiting tasks with the same requirements to their node.
+/// The first of several waiting tasks with the same node requirements.
 #[derive(Debug)]
 pub struct Head {
     /// The task's class.

@@ -49,7 +49,7 @@ pub struct Query {
     pub probe: bool,
 }
 
-/// A runner's response to an [`Query`].
+/// A runner's response to a [`Query`].
 #[derive(Clone, Debug)]
 pub struct QueryResponse {
     /// The status of each queried attempt.

@@ -3,8 +3,8 @@
 //! # Life of a tick
 //!
 //! 1. A schedule is a record in the task log, under a key that follows from its name. The record says until when every tick is
-//!    decided (`until`). A release that knows of tasks alone refuses such a record.
-//! 2. The leader has a timer for each schedule, set anew when the wall clock was. When a tick has come, and inside the lease only,
+//!    decided (`until`). A release without schedules rejects such a record.
+//! 2. The leader has a timer for each schedule, reset if the wall clock changes. When a tick has come, and inside the lease only,
 //!    it becomes a task, or is skipped for a counted reason: it is older than the grace and `--misfire` skips it, or another run of
 //!    the schedule is not final and `--overlap` skips it.
 //! 3. The task's id is a hash of the schedule's id and the tick. Task and schedule are written in one group of changes, tasks in

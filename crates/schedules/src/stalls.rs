@@ -149,7 +149,7 @@ impl Schedules {
         (*from <= now.at && !schedule.paused && engine.db().settings().paused().is_none()).then_some(*cause)
     }
 
-    /// Returns the reason why a schedule's runs do not start currently, and the unfinished run that shows it.
+    /// Returns the reason why a schedule's runs currently do not start, and the unfinished run that shows it.
     pub(crate) fn stall<'a>(
         &self,
         engine: &'a Engine,

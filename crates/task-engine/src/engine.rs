@@ -235,7 +235,7 @@ impl Engine {
     /// earlier release could become leader and reject or drop the feature's records.
     ///
     /// # Errors
-    /// The cluster is below `level`; see [`Levels::require`].
+    /// The cluster is below `level`; see [`Levels::require`](proto::level::Levels::require).
     pub fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
         self.settings.levels.borrow().require(level, what)
     }

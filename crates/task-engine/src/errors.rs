@@ -7,7 +7,7 @@ use proto::api::{ApiError, ApiErrorKind};
 pub enum Rejection {
     /// The task failed validation.
     Invalid,
-    /// As many tasks wait or run as may.
+    /// The limit on unfinished tasks has been reached.
     Queue,
     /// The quota of the task's kind is used up.
     Quota,

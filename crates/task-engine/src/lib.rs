@@ -30,8 +30,8 @@
 //! **Invariant:** where a node has told a leader of processes that it may not terminate, the passing of time alone does not free
 //! their attempt.
 //!
-//! **Invariant:** a task whose success was acknowledged to its runner is never run again. It becomes `succeeded` even
-//! if it had been abandoned as lost, dead or cancelled. No other final state changes without a request.
+//! **Invariant:** a task whose success was acknowledged to its runner is never run again. It becomes `succeeded` even if it was
+//! already lost, dead or cancelled. No other final state changes without a request.
 //!
 //! **Invariant:** a hook slot holds only a hook. The use of hook slots follows from the open attempts and is not stored.
 //!

@@ -4,8 +4,8 @@
 //! followed by another while they are at most `max(retries.max, LOST_MAX)`. So a task without retries survives a few lost nodes,
 //! and one that takes its nodes down ends as dead.
 //!
-//! Attempts that failed because of their node, or were ended by an orderly stop, are not charged to the task. [`Spared`] only
-//! counts how many there were in a row.
+//! Attempts that failed because of their node, or were terminated by a graceful shutdown, are not charged to the task. [`Spared`]
+//! only counts how many there were in a row.
 
 use proto::task::{AttemptEnd, LostPolicy, Retries, TaskState};
 use task_store::Spared;
@@ -98,8 +98,8 @@ pub(crate) fn after_loss(retries: Retries, failed: u32, lost: u32, policy: LostP
     }
 }
 
-/// Returns true if the attempt was terminated because it ran for too long or made no progress. `overdue` tells whether the leader had
-/// it ended.
+/// Returns true if the attempt was terminated because it ran for too long or made no progress. `overdue` tells whether the leader
+/// requested the termination.
 pub(crate) fn timed_out(end: &AttemptEnd, overdue: bool) -> bool {
     matches!(end, AttemptEnd::TimedOut | AttemptEnd::NoProgress { .. })
         || (overdue && matches!(end, AttemptEnd::Cancelled))

@@ -34,7 +34,7 @@ pub struct Runner {
     pub(super) labels: Vec<Label>,
     /// Number with which the runner recognizes calls that are meant for it. It changes whenever the runner is abandoned as lost.
     pub grant: Grant,
-    /// True once the runner has confirmed `grant` in a heartbeat. Before that, it rejects to start attempts.
+    /// True once the runner has confirmed `grant` in a heartbeat. Before that, it rejects starts.
     pub holds_grant: bool,
     /// Time at which a heartbeat of the runner was last acknowledged.
     pub acknowledged: Option<Instant>,
@@ -158,7 +158,7 @@ impl Runner {
 
 impl Runner {
     /// Returns true if the runner can run commands as `user`. None represents the user of the daemon. Runners of earlier releases
-    /// do not report which users they allow; they count as able.
+    /// do not report which users they allow; they are assumed to allow all.
     pub fn allows_user(&self, user: Option<&str>) -> bool {
         let Some(user) = user else { return true };
         self.capacity.users.as_ref().is_none_or(|users| users.iter().any(|allowed| allowed == user))

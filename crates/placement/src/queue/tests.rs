@@ -1,4 +1,4 @@
-//! The queue alone: who is next, and what becomes of the others meanwhile.
+//! The queue alone: which task is next, and where the others wait.
 
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 
 impl Queue {
-    /// The orders of submission of the tasks that come next, `deal` with each.
+    /// Calls `deal` for each next task, and returns their positions in the order of submission.
     fn heads(&mut self, mut deal: impl FnMut(&mut Self, &Head)) -> Vec<u128> {
         let mut heads = Vec::new();
         while let Some(next) = self.peek() {
@@ -114,7 +114,7 @@ fn room_on_a_node_brings_back_who_can_use_it_in_order_until_there_is_none() {
         }
         assert_eq!(queue.examined - before, 5, "the node three times, and two tasks");
     }
-    // Whoever no node could run is examined when one offers what was missing, and only then.
+    // A task that no node could run is examined when a node offers what was missing, and only then.
     let labels = [ANY.clone(), ("disk".to_owned(), "7".to_owned())];
     queue.open(&node, &labels, Unbounded);
     assert!(matches!(queue.peek(), Some(Next::Node(_))));
@@ -169,8 +169,8 @@ fn who_waits_for_a_key_is_not_looked_at_until_it_is_given_back() {
     assert_eq!(queue.len(), 0);
 }
 
-/// However many wait for one key, each with a lock of its own alongside it: a place that is given back makes the first ones be
-/// examined, until there is none again. So it is while two keys run out in turn, and while no node has room.
+/// Many tasks wait for one key, and each also has its own lock. After a release, tasks are examined only until the key is
+/// exhausted again. The same applies while two keys run out in turn, and while no node has room.
 #[test]
 fn many_that_wait_for_shared_keys_cost_two_looks_a_place() {
     let mut queue = Queue::default();
@@ -207,7 +207,7 @@ fn many_that_wait_for_shared_keys_cost_two_looks_a_place() {
     }
 }
 
-/// Each brings its own limit: who is let in only while nobody else runs must not hide one that four may be.
+/// Each task has its own limit: a task with a limit of one must not block a task with a limit of four.
 #[test]
 fn those_of_a_smaller_limit_are_in_nobodys_way() {
     let mut queue = Queue::default();

@@ -20,7 +20,7 @@ const EXTENSION_MAX: Duration = Duration::from_secs(600);
 
 impl Engine {
     /// Records that a restarted daemon continues with attempts of its predecessor. `incarnation` represents the restarted daemon,
-    /// `ended` for its predecessors, and `running` lists what it runs now.
+    /// `ended` its predecessors, and `running` lists what it runs now.
     pub(super) fn adopted(
         &mut self,
         now: Now,
@@ -73,7 +73,7 @@ impl Engine {
         u128::from(fence_after_ms) > self.settings.fence_after.as_millis()
     }
 
-    /// Ends the longer times without contact with the leader that planned restarts had been given, if they have passed.
+    /// Removes the expired extensions for planned restarts.
     pub(super) fn expire_extensions(&mut self, now: Now) {
         for node in self.attempts.expire_extensions(now.at) {
             self.db.end_extension(&node);

@@ -1,6 +1,6 @@
 //! Assignment of free slots to waiting tasks, in their order.
 //!
-//! A pass over the queue examines new tasks, and at those that wait for a node or a limit with possibly room again.
+//! A pass over the queue examines new tasks, and those that wait for a node or a limit that may have room again.
 //! [`Queue`](placement::Queue) determines which task is next.
 
 use std::ops::Bound::{Excluded, Unbounded};
@@ -97,7 +97,7 @@ impl Engine {
     }
 
     /// Assigns the first task of a class to a node, or records what the class waits for. A class is a group of tasks with the
-    /// same requirements to their node.
+    /// same node requirements.
     fn try_head(&mut self, now: Now, head: Head) {
         let Head { class, need, place, task } = head;
         if self.db.get(task).is_some_and(|task| self.is_released_by_old_result(task)) {

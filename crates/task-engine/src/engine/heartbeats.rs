@@ -278,7 +278,7 @@ impl Engine {
             let reason = format!("node {} was restarted and terminated its running attempts", open.node);
             self.finish_attempt(now, attempt, proto::task::AttemptEnd::Lost { reason }, Budget::Counts);
         }
-        // Otherwise another incarnation responds, which knows nothing of the attempt's own: only the fence decides.
+        // Otherwise the response is from an unrelated incarnation, so only the fence decides.
     }
 
     /// Removes departed nodes and silent workers, once none of their attempts can still run.

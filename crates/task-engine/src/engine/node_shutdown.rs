@@ -3,7 +3,7 @@
 //! A start can be on its way while its node stops. It then gets no response, and silence alone proves nothing: the runner may have
 //! the attempt, so that only the fence could free its task. Therefore a runner accepts no start from some point on, and announces
 //! its shutdown with a list of everything that it had and that is still open. Whatever else the leader knows of that incarnation
-//! never started there. The runner ends only after the log holds this, so that the next leader need not query a node that is gone.
+//! never started there. The runner exits only after this has committed, so that the next leader need not query a node that is gone.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ impl Engine {
     /// Handles the shutdown announcement of a runner: attempts on `incarnation` that are neither `running` nor `ended` never
     /// started there, and their tasks are queued again. The runner still has the outcomes of the `ended` ones.
     ///
-    /// Returns false if the shutdown announcement must not be acknowledged yet, because the runner first has to report how attempts
-    /// of its predecessors ended. It is being queried, and repeats its shutdown announcement.
+    /// Returns false if the announcement must not be acknowledged yet, because the runner first has to report how attempts
+    /// of its predecessors ended. It is being queried, and repeats the announcement.
     pub(super) fn handle_shutdown(
         &mut self,
         now: Now,

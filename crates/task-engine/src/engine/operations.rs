@@ -1,6 +1,6 @@
 //! Commands of operators: drains and the pause.
 //!
-//! Settings are records alongside the tasks', so they outlive the leader. A drained node gets no task. Attempts that still run there
+//! Settings are stored in the task log, so they outlive the leader. A drained node gets no task. Attempts that still run there
 //! at its deadline are terminated, and their tasks are queued again once the runner reports that they are gone.
 
 use std::time::Duration;

@@ -39,7 +39,7 @@ impl Engine {
             self.attempts.set_left(attempt, left.clone());
             let task = self.db.get(attempt.task).filter(|task| task.attempt_count == attempt.number);
             let Some(task) = task else { continue };
-            // The record only has to report that there are such processes; reports tell the next leader which.
+            // The record only has to show that such processes exist; the next leader gets the details from reports.
             if task.left.is_some() != left.is_some() {
                 self.db.change(attempt.task, |task| task.left = left);
             }

@@ -5,7 +5,7 @@
 //! | the node has | detected by |
 //! |---|---|
 //! | an outcome, when the start arrives | the runner, which replies that it is busy; for older releases, a probe before the start |
-//! | a promise never to start the attempt | the reason of its rejection |
+//! | a promise never to start the attempt | the reason for its rejection |
 //! | an outcome, when a new leader asks about the attempt | [`Engine::predates_its_task`] |
 //! | an outcome that it has yet to report | [`Engine::is_unsent`] |
 

@@ -226,7 +226,7 @@ impl Engine {
 fn is_met(dependency: Dependency, end: Option<TaskState>) -> bool {
     match end {
         Some(end) => dependency.on.is_met_by(end),
-        // The task has ended and is purged, so that its result is not known.
+        // The task has finished and been purged, so its result is not known.
         None => dependency.on == Condition::Always,
     }
 }

@@ -151,7 +151,7 @@ impl Engine {
             }
             StartResult::Uncertain(reason) => {
                 self.quarantine(now, node, &reason);
-                // Of the others the runner has reported in the meantime what became of them, such as by its shutdown announcement.
+                // The runner has since reported on the other attempts, for example in its shutdown announcement.
                 let open: Vec<_> =
                     attempts.into_iter().filter(|attempt| self.attempts.get(*attempt).is_some()).collect();
                 if !open.is_empty() {

@@ -18,8 +18,8 @@ const EXPIRE_MAX: usize = 2_048;
 /// Upper bound on the number of timers that are handled in one turn.
 const FIRED_MAX: usize = 4_096;
 
-/// Time for which the leader waits after an attempt's run timeout before it ends the attempt itself. Usually the runner has done
-/// so by then.
+/// Time for which the leader waits after an attempt's run timeout before it terminates the attempt itself. Usually the runner has
+/// done so by then.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(10);
 
 impl Engine {
@@ -53,7 +53,7 @@ impl Engine {
         }
     }
 
-    /// Makes a task wait for nothing any more: it leaves the queue, and its timers are cleared.
+    /// Removes a task from the queue, and clears its timers.
     pub fn stop_waiting(&mut self, id: TaskId) {
         self.waiting.clear_queue_deadline(id);
         self.unblock(id);
@@ -85,7 +85,7 @@ impl Engine {
         let Some(sent) = self.attempts.get(attempt).map(|open| open.sent) else { return };
         self.attempts.set_overdue_at(attempt, None);
         if sent == Sent::Unsent {
-            // The attempt has yet to be sent, so that its time has not begun.
+            // The attempt has yet to be sent, so its timeout has not begun.
             self.set_run_deadline(now.at, attempt);
         } else {
             self.attempts.set_overdue(attempt);

@@ -17,7 +17,7 @@ use super::Engine;
 /// Time for which a task waits although no node can run it, because a suitable node may just be joining the cluster.
 const JOINING: Duration = Duration::from_secs(2);
 
-/// Upper bound on the number of tasks that are checked in one turn for whether any node can run them.
+/// Upper bound on the number of tasks whose placement is checked in one turn.
 const CHECKS_MAX: usize = 1_024;
 
 /// Maximum length of the explanation why no node can run a task, in bytes.

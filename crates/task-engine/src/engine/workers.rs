@@ -206,7 +206,7 @@ impl Engine {
         has_starts || holding.iter().any(|attempt| !self.is_wanted(id, *attempt) && !was_notified(attempt))
     }
 
-    /// Returns the workers whose open requests have to be responded to now.
+    /// Returns the workers whose open requests need a response now.
     pub fn due_syncs(&self, now: Now) -> BTreeSet<NodeId> {
         self.sessions.due(now.at)
     }
