@@ -31,7 +31,10 @@ impl Control<'_> {
     pub fn start_run(&mut self, now: Now, id: TaskId) -> bool {
         self.0.waiting.clear_queue_deadline(id);
         if let Err(message) = self.0.copy_definition(id) {
-            self.0.finish(now, id, TaskState::Failed, Some(&message));
+            self.0.db.change(id, |task| {
+                task.finish(TaskState::Failed, now.wall_ms);
+                task.note = Some(message.into());
+            });
             return false;
         }
         self.0.db.change(id, |task| {
