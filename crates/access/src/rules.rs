@@ -1,7 +1,6 @@
 //! The file of access rules, `access.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -250,10 +249,7 @@ impl Rules {
         for (entry, Grants { work, submit, run }) in &self.grants {
             hash.update(format!("{entry} {work} {submit} {run}\n"));
         }
-        hash.finalize().iter().take(6).fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        text::hex(&hash.finalize()[..6])
     }
 }
 

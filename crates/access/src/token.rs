@@ -1,11 +1,12 @@
 //! Bearer tokens: secrets that prove a caller, of which the rules hold only the hashes.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use sha2::{Digest, Sha256};
+use text::hex;
 
 /// Start of every token, by which people and scanners for leaked secrets recognize one.
 const PREFIX: &str = "taskd_";
@@ -98,13 +99,6 @@ pub fn new_token(random: [u8; 32]) -> (String, String) {
 
 pub(crate) fn hash(secret: &str) -> String {
     hex(&Sha256::digest(secret))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ impl Cleaner {
         trusted_ms: Option<u64>,
     ) -> Result<Vec<Candidate>, Error> {
         let (options, index, owned) = (&context.options, &context.index, lineage.owned());
-        let age_ms = u64::try_from(options.retention_age.as_millis()).unwrap_or(u64::MAX);
+        let age_ms = proto::millis(options.retention_age);
         let before_ms = trusted_ms.map_or(0, |now_ms| now_ms.saturating_sub(age_ms));
         let oldest = query(index.oldest(owned.clone(), false, PASS_FILES_MAX)).await?;
         let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();

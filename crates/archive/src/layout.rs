@@ -109,23 +109,13 @@ pub(crate) fn manifest(cluster: ClusterId) -> String {
 
 /// Returns the UTC date of `at_ms` as `YYYY-MM-DD`.
 pub(crate) fn day(at_ms: u64) -> String {
-    // Counts from 0000-03-01, so that a leap day ends its year. The calendar repeats every 146,097 days.
-    let days = at_ms.min(AT_MS_MAX) / DAY_MS + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let (month, day) = ((from_march + 2) % 12 + 1, of_year - (153 * from_march + 2) / 5 + 1);
-    format!("{:04}-{month:02}-{day:02}", era * 400 + year + u64::from(month <= 2))
+    text::date_in_seconds(at_ms.min(AT_MS_MAX))[..10].to_owned()
 }
 
 /// Returns the start of the day whose directory is `name`, in Unix milliseconds.
 pub(crate) fn parse_day(name: &str) -> Option<u64> {
-    let number = |range| name.get(range).and_then(|digits: &str| digits.parse::<u64>().ok());
-    let (year, month, of_month) = (number(0..4)?, number(5..7)?, number(8..10)?);
-    let (year, from_march) = (year.checked_sub(u64::from(month <= 2))?, (month + 9) % 12);
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * from_march + 2) / 5 + of_month;
-    Some(days.checked_sub(719_469)? * DAY_MS).filter(|at_ms| day(*at_ms) == name)
+    let start = humantime::parse_rfc3339(&format!("{name}T00:00:00Z")).ok()?;
+    Some(proto::millis(start.duration_since(std::time::UNIX_EPOCH).ok()?)).filter(|at_ms| day(*at_ms) == name)
 }
 
 #[cfg(test)]

@@ -89,10 +89,7 @@ impl Facts {
             subject: name(certificate.subject()),
             issuer: name(certificate.issuer()),
             usages,
-            fingerprint: Sha256::digest(certificate.as_raw())
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
+            fingerprint: text::hex(&Sha256::digest(certificate.as_raw())),
             der: CertificateDer::from(certificate.as_raw().to_vec()),
         })
     }

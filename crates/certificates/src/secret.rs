@@ -10,7 +10,7 @@ const LABEL: &str = "TASKD COORDINATION CREDENTIALS";
 /// Draws credentials that nobody can guess: `SCHEME:USER:PASSWORD`, as ZooKeeper has them. `None` if the system has no random numbers.
 pub(crate) fn draw() -> Option<String> {
     let random: [u8; 16] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
-    let password: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let password = text::hex(&random);
     Some(format!("digest:taskd:{password}"))
 }
 

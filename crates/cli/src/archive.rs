@@ -6,12 +6,12 @@ use client::{ArchiveCalls as _, Client};
 use proto::archive::{ArchiveStatus, Gap, Predecessor};
 use proto::status::ClusterStatus;
 use serde_json::json;
-use text::count;
+use text::{counted, date_in_seconds};
 
 use super::args::{AdoptArgs, ArchiveCommand};
 use super::bulk;
 use super::failure::Failure;
-use super::output::{self, Output, ago, bytes, date_in_seconds, fields, json};
+use super::output::{self, Output, ago, bytes, fields, json};
 use crate::exit::Exit;
 
 /// The time limit for reading the cluster status, which a hint must not delay for long.
@@ -69,10 +69,6 @@ pub(super) fn summary(archive: &ArchiveStatus) -> String {
 
 fn size(archive: &ArchiveStatus) -> String {
     format!("{} in {}", counted(archive.records, "record"), bytes(archive.bytes))
-}
-
-fn counted(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
 fn describe(archive: &ArchiveStatus) -> String {

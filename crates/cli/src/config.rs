@@ -53,12 +53,13 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
             })
         },
         || {
-            let mut all = format!("{services} service{}, {addresses} address{}", s(services), es(addresses));
+            let suffix = if addresses == 1 { "" } else { "es" };
+            let mut all = format!("{}, {addresses} address{suffix}", text::plural(services, "service"));
             for (count, what) in
                 [(jobs, "job"), (schedules, "schedule"), (quotas, "quota"), (targets, "notification target")]
             {
                 if count > 0 {
-                    all.push_str(&format!(", {count} {what}{}", s(count)));
+                    all.push_str(&format!(", {}", text::plural(count, what)));
                 }
             }
             format!("{}: valid: {all}", args.file.file.display())
@@ -367,12 +368,4 @@ fn counts(config: &ClusterConfig) -> (usize, usize) {
     let config = &config.services;
     let addresses = config.services.values().map(|service| service.vips.len()).sum();
     (config.services.len(), addresses)
-}
-
-const fn s(count: usize) -> &'static str {
-    if count == 1 { "" } else { "s" }
-}
-
-const fn es(count: usize) -> &'static str {
-    if count == 1 { "" } else { "es" }
 }

@@ -113,9 +113,9 @@ fn crontabs(args: &CrontabArgs) -> Result<Exit, Failure> {
     output::say(&format!(
         "taskd: imported {} of {}; {} not imported, {}",
         conversion.imported,
-        counted(conversion.jobs, "job"),
-        counted(rejected, "line"),
-        counted(conversion.findings.len() - rejected, "warning"),
+        text::plural(conversion.jobs, "job"),
+        text::plural(rejected, "line"),
+        text::plural(conversion.findings.len() - rejected, "warning"),
     ));
     Ok(if rejected == 0 { Exit::Ok } else { Exit::Failure })
 }
@@ -225,10 +225,6 @@ fn environment_note() -> Option<String> {
 fn first_line(path: &str) -> Option<String> {
     let text = text::read_utf8(Path::new(path), FILE_BYTES_MAX).ok()?;
     text.lines().map(str::trim).find(|line| !line.is_empty()).map(str::to_owned)
-}
-
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn usage(message: &str) -> Failure {

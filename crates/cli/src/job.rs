@@ -103,7 +103,7 @@ fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
     spec.rules.get_or_insert_default().job = Some(args.job.clone());
     spec.name.clone_from(&args.name);
     spec.idempotency_key.clone_from(&args.idempotency_key);
-    spec.run_timeout_ms = args.timeout.map(task_spec::millis);
+    spec.run_timeout_ms = args.timeout.map(proto::millis);
     check_run_options(&spec, false)?;
     spec.check().map_err(|error| error.to_string())?;
     Ok(spec)

@@ -5,11 +5,12 @@ use std::io::IsTerminal as _;
 use client::{CallError, Client};
 use proto::api::{ListFilter, TaskPage};
 use proto::task::TaskView;
+use text::date_in_seconds;
 
 use super::archive;
 use super::args::ListArgs;
 use super::failure::Failure;
-use super::output::{self, Output, Tone, ago, date_in_seconds, json, table, title};
+use super::output::{self, Output, Tone, ago, json, table, title};
 use crate::exit::Exit;
 
 /// New columns go at the end, because scripts select columns by position.

@@ -8,7 +8,7 @@ use proto::NodeId;
 use proto::operate::{Drain, NodeState, NodeView, OperateDone, OperateOrder, Operations, QuotaView, Said};
 use serde_json::json;
 
-use task_spec::millis;
+use proto::millis;
 
 use super::args::{DrainArgs, SetQuotaArgs, Tasks};
 use super::failure::Failure;

@@ -240,17 +240,9 @@ pub(super) fn date(ms: u64) -> String {
     humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms)).to_string()
 }
 
-/// Formats `ms` since 1970 as a date and time in UTC, without fractions of a second.
-pub(super) fn date_in_seconds(ms: u64) -> String {
-    // The formatter fails for years after 9999.
-    const MS_MAX: u64 = 253_402_300_799_999;
-    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms.min(MS_MAX));
-    humantime::format_rfc3339_seconds(time).to_string()
-}
-
 /// Formats a number of tasks: "1 task", "2,000 tasks".
 pub(super) fn tasks(number: u64) -> String {
-    if number == 1 { "1 task".to_owned() } else { format!("{} tasks", text::count(number)) }
+    text::counted(number, "task")
 }
 
 /// Formats a number of bytes with a unit.

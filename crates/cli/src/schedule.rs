@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use client::{Client, draw_id, draw_schedule_id};
 use proto::job;
+use proto::millis;
 use proto::schedule::{
     RecentRun, Run, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, TickEnd,
 };
 use proto::task::ExecPayload;
 use serde_json::json;
-use task_spec::millis;
 
 use super::args::AddArgs;
 use super::failure::Failure;

@@ -2,11 +2,12 @@
 
 use client::{ArchiveCalls as _, Client};
 use proto::archive::{Figures, Grouping, Series, Trends};
+use text::date_in_seconds;
 
 use super::args::TrendsArgs;
 use super::failure::Failure;
 use super::list::check_period;
-use super::output::{self, Output, Tone, bytes, date_in_seconds, json, span, table};
+use super::output::{self, Output, Tone, bytes, json, span, table};
 use crate::exit::Exit;
 
 /// The headings of the columns that [`row`] appends.

@@ -1,7 +1,8 @@
 //! Values as the flags of the command line take them, read from the keys of a section.
 
+use proto::millis;
 use sections::{Field, Problems, Section};
-use task_spec::{millis, months_warning, parse_duration};
+use task_spec::{months_warning, parse_duration};
 
 /// A section that is being read, with the problems that it adds to.
 pub(crate) struct Keys<'k, 'a, 'i, 't> {

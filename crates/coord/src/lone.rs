@@ -3,14 +3,12 @@
 //! A ZooKeeper server that was installed and not configured yet has no other members, and accepts every client. Nodes
 //! that reach different ones of such servers would each found a cluster of their own.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::oneshot;
 
+use crate::resolve::srvr;
 use crate::runtime::Host;
 use crate::{ClientRuntime, Server};
 
@@ -30,19 +28,8 @@ impl ClientRuntime {
     /// # Cancel safety
     /// Safe.
     pub async fn lone_servers(&self, servers: &[Server], within: Duration) -> Vec<Server> {
-        let asked = servers.iter().take(SERVERS_MAX).map(|server| {
-            let (host, asked, (sender, answer)) =
-                (Arc::clone(self.host()), server.clone(), oneshot::channel());
-            // Not joined: a name lookup cannot be cancelled.
-            let started = std::thread::Builder::new().name("zookeeper-probe".into()).spawn(move || {
-                // Nobody waits for a late answer.
-                let _ = sender.send(Answer::of(&*host, &asked));
-            });
-            async move {
-                started.ok()?;
-                let answer = tokio::time::timeout(within, answer).await.ok()?.ok()?;
-                Some((server.clone(), answer))
-            }
+        let asked = servers.iter().take(SERVERS_MAX).map(|server| async move {
+            Some((server.clone(), self.probe(server, within, Answer::of).await?))
         });
         lone(join_all(asked).await.into_iter().flatten().collect())
     }
@@ -84,19 +71,13 @@ fn lone(answers: Vec<(Server, Answer)>) -> Vec<Server> {
 /// Returns whether the server at `address` answers `srvr`, ZooKeeper's command for its state, with the mode of a server that
 /// has no other members.
 pub(crate) fn stands_alone(address: &SocketAddr) -> bool {
-    let ask = || -> io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(address, ANSWER_TIMEOUT)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-        stream.write_all(b"srvr")?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
-    };
-    ask().is_ok_and(|answer| answer.lines().any(|line| line.trim_end() == "Mode: standalone"))
+    let Some(Ok(response)) = srvr(address, ANSWER_TIMEOUT, ANSWER_BYTES_MAX) else { return false };
+    String::from_utf8_lossy(&response).lines().any(|line| line.trim_end() == "Mode: standalone")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
 
     use super::*;

@@ -202,15 +202,18 @@ pub(crate) fn answering(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 
 /// Returns whether the server at `address` closes a connection without an answer to `srvr`, ZooKeeper's command for its state.
 pub(crate) fn closes(address: &SocketAddr) -> bool {
-    let Ok(mut stream) = TcpStream::connect_timeout(address, ANSWER_TIMEOUT) else { return false };
-    let asked = stream.set_read_timeout(Some(ANSWER_TIMEOUT)).and_then(|()| stream.write_all(b"srvr"));
-    let closed = |error: &io::Error| {
-        matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
-    };
-    match asked.and_then(|()| stream.read(&mut [0])) {
-        Ok(bytes) => bytes == 0,
-        Err(error) => closed(&error),
-    }
+    srvr(address, ANSWER_TIMEOUT, 1).is_some_and(|response| match response {
+        Ok(bytes) => bytes.is_empty(),
+        Err(error) => matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe),
+    })
+}
+
+/// Returns the first `bytes_max` bytes of a server's response to `srvr`, or `None` if it accepts no connection. Blocks.
+pub(crate) fn srvr(address: &SocketAddr, timeout: Duration, bytes_max: u64) -> Option<io::Result<Vec<u8>>> {
+    let mut stream = TcpStream::connect_timeout(address, timeout).ok()?;
+    let sent = stream.set_read_timeout(Some(timeout)).and_then(|()| stream.write_all(b"srvr"));
+    let mut response = Vec::new();
+    Some(sent.and_then(|()| stream.take(bytes_max).read_to_end(&mut response)).map(|_| response))
 }
 
 /// Formats an address for the ZooKeeper client, with the zone of a link-local IPv6 address.

@@ -111,17 +111,21 @@ impl ClientRuntime {
     /// time. False for an ensemble of several.
     pub(crate) async fn closes(&self, hosts: &Hosts, within: Duration) -> bool {
         let [server] = &hosts.servers[..] else { return false };
-        let (host, server, (sender, answer)) = (Arc::clone(&self.host), server.clone(), oneshot::channel());
-        // Not joined: a name lookup cannot be cancelled.
-        let asked = std::thread::Builder::new().name("zookeeper-probe".into()).spawn(move || {
-            // Nobody waits for a late answer.
-            let _ = sender.send(host.closes(&server));
-        });
-        asked.is_ok() && matches!(tokio::time::timeout(within, answer).await, Ok(Ok(true)))
+        self.probe(server, within, |host, server| host.closes(server)).await == Some(true)
     }
 
-    pub(crate) fn host(&self) -> &Arc<dyn Host> {
-        &self.host
+    /// Runs a blocking `query` on its own thread. Returns `None` if it does not finish `within` the given time.
+    pub(crate) async fn probe<T: Send + 'static>(
+        &self,
+        server: &Server,
+        within: Duration,
+        query: fn(&dyn Host, &Server) -> T,
+    ) -> Option<T> {
+        let (host, server, (sender, result)) = (Arc::clone(&self.host), server.clone(), oneshot::channel());
+        // Not joined: a name lookup cannot be cancelled.
+        let thread = std::thread::Builder::new().name("zookeeper-probe".into());
+        thread.spawn(move || drop(sender.send(query(&*host, &server)))).ok()?;
+        tokio::time::timeout(within, result).await.ok()?.ok()
     }
 
     pub(crate) fn next_generation(&self) -> Generation {

@@ -1,5 +1,7 @@
 //! Writes TOML sections and comments in which text from a crontab remains text.
 
+use text::is_hidden;
+
 /// A section of the cluster configuration.
 #[derive(Debug)]
 pub(crate) struct Section(String);
@@ -54,28 +56,12 @@ pub(crate) fn comment(text: &str) -> String {
 
 /// Escapes the characters that could end a line, control a terminal or reorder the displayed text.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c != '\t' && is_hidden(c) { escaped(c) } else { c.to_string() }).collect()
+    text::escape(text, |c| c != '\t' && is_hidden(c))
 }
 
 fn quoted(text: &str) -> String {
     if text.contains(['"', '\\']) && !text.contains(|c| c == '\'' || is_hidden(c)) {
         return format!("'{text}'");
     }
-    let escape = |c| match c {
-        '"' | '\\' => format!("\\{c}"),
-        '\n' => "\\n".to_owned(),
-        '\t' => "\\t".to_owned(),
-        _ if is_hidden(c) => escaped(c),
-        _ => c.to_string(),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
-}
-
-fn is_hidden(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
-}
-
-fn escaped(c: char) -> String {
-    format!("\\u{:04X}", u32::from(c))
+    text::toml_string(text, &['\n', '\t'], is_hidden)
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use proto::NodeId;
 use proto::archive::{ArchiveStatus, Gap};
 use proto::level::{FIRST, THIRD, names};
+use text::counted;
 
 use crate::finding::Finding;
 use crate::input::StatusInput;
@@ -150,7 +151,7 @@ fn describe_backlog(archive: &ArchiveStatus) -> String {
     let percent = archive.backlog_bytes.saturating_mul(100) / archive.backlog_bytes_max.max(1);
     format!(
         "the backlog of {} is at {percent}% of its limit, beyond which tasks are purged without being archived",
-        count(archive.backlog_tasks, "task")
+        counted(archive.backlog_tasks, "task")
     )
 }
 
@@ -196,10 +197,10 @@ fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> 
     let Gap { tasks, outputs, until_ms, .. } =
         recent().fold(None, |all, gap| Some(proto::archive::merge_gaps(*gap, all)))?;
     let (missing, key) = match (tasks, outputs) {
-        (0, _) => (format!("output of {}", count(outputs, "attempt")), "tasks.output_retention_bytes"),
-        (_, 0) => (count(tasks, "task"), "archive.backlog_bytes"),
+        (0, _) => (format!("output of {}", counted(outputs, "attempt")), "tasks.output_retention_bytes"),
+        (_, 0) => (counted(tasks, "task"), "archive.backlog_bytes"),
         _ => (
-            format!("{} and output of {}", count(tasks, "task"), count(outputs, "attempt")),
+            format!("{} and output of {}", counted(tasks, "task"), counted(outputs, "attempt")),
             "archive.backlog_bytes",
         ),
     };
@@ -222,8 +223,4 @@ fn predecessor(archive: &ArchiveStatus) -> Option<Finding> {
 
 fn age(input: &StatusInput, at_ms: u64) -> Duration {
     Duration::from_millis(input.wall_ms.saturating_sub(at_ms))
-}
-
-fn count(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", text::count(number), if number == 1 { "" } else { "s" })
 }

@@ -1,10 +1,10 @@
 //! The condition of one node, as it describes itself: its activity besides running, and the remedy. Pure.
 
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
-use text::and;
+use text::{and, in_parentheses};
 
 use crate::input::{Link, Own, Service, StatusInput, TermState, Work};
-use crate::phrases::{in_brackets, name, problem_and_remedy, servers, span};
+use crate::phrases::{name, problem_and_remedy, servers, span};
 
 /// Returns advice for a coordination service that cannot be reached.
 pub(crate) fn coordination_remedy(service: &Service) -> String {
@@ -86,7 +86,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
             format!(
                 "it has been stopping for {}{}{because}; it will exit within {}",
                 span(ending.since),
-                in_brackets(&doing.join(", ")),
+                in_parentheses(&doing.join(", ")),
                 span(ending.left)
             ),
             Some(remedy.to_owned()),
@@ -122,7 +122,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 format!(
                     "it has been trying to rejoin the cluster for {} (attempt {tries}) because {why}{}{trouble}",
                     span(*since),
-                    in_brackets(&servers(&input.service))
+                    in_parentheses(&servers(&input.service))
                 ),
                 Some(coordination_remedy(&input.service)),
             );
@@ -133,7 +133,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 format!(
                     "it has been disconnected from {service} for {}{}",
                     span(*since),
-                    in_brackets(&servers(&input.service))
+                    in_parentheses(&servers(&input.service))
                 ),
                 Some(coordination_remedy(&input.service)),
             );
@@ -220,7 +220,7 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
                         "it is the leader (epoch {epoch}) but has been suspended for {}: {why}{}; it will \
                      resign in {} unless it recovers",
                         span(*since),
-                        in_brackets(&servers(&input.service)),
+                        in_parentheses(&servers(&input.service)),
                         span(*left)
                     ),
                     Some(coordination_remedy(&input.service)),

@@ -28,10 +28,6 @@ pub(crate) const fn clock_of(service: &Service) -> &'static str {
     if service.embedded { "the keeper" } else { name(service) }
 }
 
-pub(crate) const fn plural(count: usize) -> &'static str {
-    if count == 1 { "" } else { "s" }
-}
-
 /// Formats a number of past events: "its last term" or, for example, "its last 3 terms".
 fn times(count: u32, what: &str) -> String {
     if count == 1 { format!("its last {what}") } else { format!("its last {count} {what}s") }
@@ -98,8 +94,4 @@ const fn many(state: ServerState) -> &'static str {
 /// Splits "PROBLEM: REMEDY" into both.
 pub(crate) fn problem_and_remedy(text: &str) -> (&str, &str) {
     text.split_once(": ").unwrap_or((text, "check this node's log"))
-}
-
-pub(crate) fn in_brackets(text: &str) -> String {
-    if text.is_empty() { String::new() } else { format!(" ({text})") }
 }

@@ -1,7 +1,7 @@
 //! Problems of a cluster that has a leader.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use proto::NodeId;
 use proto::level::{FIRST, names};
@@ -260,7 +260,7 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
             "; repeat for the other schedules (see taskd schedule list)",
         ),
     };
-    let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(*until_ms));
+    let until = text::date_in_seconds(*until_ms);
     Finding::new(
         format!("{who} until {until} because a former leader's clock was ahead"),
         Remedy::typed(format!("taskd schedule resume {first}"), |resume| format!("{resume}{others}")),

@@ -8,7 +8,7 @@ use crate::input::StatusInput;
 use crate::leaderless::leaderless;
 use crate::members;
 use crate::notes::{notes, operator_settings};
-use crate::phrases::{plural, span};
+use crate::phrases::span;
 use crate::problems::findings;
 use crate::remedy::Remedy;
 
@@ -77,7 +77,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
         return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
     };
     let count = input.members.len();
-    let base = format!("{leader} leads (epoch {epoch}), {count} member{}", plural(count));
+    let base = format!("{leader} leads (epoch {epoch}), {}", text::plural(count, "member"));
     let mut findings = findings(input).into_iter();
     let Some(first) = findings.next() else {
         // Otherwise whoever wonders why nothing starts reads only that all is well.

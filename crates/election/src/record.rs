@@ -108,7 +108,7 @@ impl Terms {
             None => 0,
         };
         let count = before.saturating_add(1);
-        let hold_ms = u64::try_from(hold.after(count).as_millis()).unwrap_or(u64::MAX);
+        let hold_ms = proto::millis(hold.after(count));
         let reason = reason.chars().take(200).collect();
         self.failed.insert(node.clone(), FailedTerm { epoch, incarnation, count, hold_ms, reason });
     }

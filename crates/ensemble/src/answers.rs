@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use crate::{Peer, ZooCfg};
 
+/// The text in a server's version that identifies taskd's keeper.
+pub const KEEPER: &str = "taskd-keeper";
+
 /// Part that a server has in its ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

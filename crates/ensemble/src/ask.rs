@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Upper bound on an answer, in bytes. `mntr` takes about 20 KB.
@@ -28,6 +28,20 @@ impl Word {
             Self::Conf => "conf",
             Self::Mntr => "mntr",
         }
+    }
+
+    /// Sends the command, and appends the response to `response` until the server closes the connection.
+    ///
+    /// # Errors
+    /// The connection failed. `response` retains the bytes that were received.
+    pub async fn send(
+        self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        response: &mut Vec<u8>,
+    ) -> io::Result<usize> {
+        stream.write_all(self.name().as_bytes()).await?;
+        stream.flush().await?;
+        stream.take(ANSWER_BYTES_MAX).read_to_end(response).await
     }
 }
 
@@ -57,10 +71,8 @@ pub enum Silence {
 /// The server gave no answer. A server that answers with a refusal has answered.
 pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<String, Silence> {
     let exchange = async {
-        let mut stream = TcpStream::connect((host, port)).await?;
-        stream.write_all(word.name().as_bytes()).await?;
         let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+        word.send(TcpStream::connect((host, port)).await?, &mut answer).await?;
         Ok::<_, io::Error>(String::from_utf8_lossy(&answer).into_owned())
     };
     match tokio::time::timeout(within, exchange).await {

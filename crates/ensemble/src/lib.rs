@@ -34,7 +34,7 @@ mod ask;
 pub use ask::{Silence, Word, ask};
 
 mod answers;
-pub use answers::{Conf, Mode, Srvr};
+pub use answers::{Conf, KEEPER, Mode, Srvr};
 
 mod standing;
 pub use standing::{Answer, Standing, judge, look};

@@ -237,7 +237,7 @@ impl Driver {
             is_admitted: false,
             abstains: !wants_to_promise && self.store().await && self.local.bound_for().is_zero(),
             is_off: !wants_to_promise,
-            promise_ms: u64::try_from(self.local.promise_max().as_millis()).unwrap_or(u64::MAX),
+            promise_ms: proto::millis(self.local.promise_max()),
             departure: None,
         };
         let mut roster = found.clone();

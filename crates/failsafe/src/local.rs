@@ -147,7 +147,7 @@ impl Local {
         let content = Stored {
             identity: self.identity,
             roster: self.copy.clone(),
-            promise_ms: u64::try_from(self.promise.as_millis()).unwrap_or(u64::MAX),
+            promise_ms: proto::millis(self.promise),
             revision: self.handle.ledger().lock().revision(),
             owner: Some(options.owner.clone()),
             former: self.former.clone(),

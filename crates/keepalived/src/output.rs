@@ -55,21 +55,10 @@ pub(crate) fn list(items: &[impl AsRef<str>]) -> String {
 }
 
 pub(crate) fn quoted(text: &str) -> String {
-    format!("\"{}\"", printable(&text.replace('\\', "\\\\").replace('"', "\\\"")))
+    text::toml_string(text, &[], text::is_hidden)
 }
 
 /// Formats a number of milliseconds as a TOML duration.
 pub(crate) fn duration(ms: u64) -> String {
     if ms.is_multiple_of(1000) { format!("\"{}s\"", ms / 1000) } else { format!("\"{ms}ms\"") }
-}
-
-/// Escapes the characters that could end a line, control a terminal or reorder the displayed text.
-pub(crate) fn printable(text: &str) -> String {
-    let is_hidden = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
-    };
-    text.chars()
-        .map(|c| if is_hidden(c) { format!("\\u{:04X}", u32::from(c)) } else { c.to_string() })
-        .collect()
 }

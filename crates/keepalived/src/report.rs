@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use crate::output::printable;
+use text::{escape, is_hidden};
 
 /// The maximum length of a finding's message, which can quote its input.
 const MESSAGE_BYTES_MAX: usize = 500;
@@ -40,7 +40,8 @@ impl fmt::Display for Finding {
             Severity::Warning => "warning",
             Severity::NotNeeded => "not needed",
         };
-        f.write_str(&printable(&format!("{}:{}: {severity}: {}", self.file, self.line, self.message)))
+        let line = format!("{}:{}: {severity}: {}", self.file, self.line, self.message);
+        f.write_str(&escape(&line, is_hidden))
     }
 }
 
@@ -80,7 +81,7 @@ impl Report {
     }
 
     pub(crate) fn note(&mut self, note: impl AsRef<str>) {
-        let note = printable(note.as_ref());
+        let note = escape(note.as_ref(), is_hidden);
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }

@@ -64,7 +64,7 @@ impl Applied {
         let rules = config.access.file.as_deref().and_then(|path| Rules::load(path).ok());
         let credentials = config.coordination.auth().ok().flatten().map(|(scheme, secret)| {
             let digest = Sha256::new().chain_update(scheme).chain_update(secret).finalize();
-            digest.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+            text::hex(&digest[..6])
         });
         Some(Self {
             file: std::path::absolute(file).ok()?,

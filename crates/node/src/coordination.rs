@@ -4,9 +4,10 @@
 use std::io;
 use std::time::Duration;
 
+use ensemble::{KEEPER, Srvr, Word};
 use futures::future::join_all;
 use proto::status::{CoordinationKind, CoordinationService, ServerState, ServerStatus};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use client::net::SharedNetwork;
 
@@ -22,9 +23,6 @@ const ANSWER_BYTES_MAX: u64 = 4 * 1024;
 /// Mode that a ZooKeeper server reports when it has lost the majority of its ensemble and only answers reads.
 const READ_ONLY: &str = "read-only";
 
-/// Text in the version of taskd's own coordination service, by which it can be told from a ZooKeeper server.
-const KEEPER: &str = "taskd-keeper";
-
 /// Upper bound on the number of servers that are asked for their state.
 const SERVERS_MAX: usize = 16;
 
@@ -39,22 +37,13 @@ pub(crate) async fn servers(network: &SharedNetwork, hosts: &str) -> Vec<ServerS
 }
 
 async fn state(network: &SharedNetwork, address: &str) -> ServerState {
-    let mut stream = match tokio::time::timeout(SERVER_WITHIN, network.connect(address)).await {
+    let stream = match tokio::time::timeout(SERVER_WITHIN, network.connect(address)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return unreachable(&error),
         Err(_) => return ServerState::NoAnswer,
     };
-    let exchange = async {
-        stream.write_all(b"srvr").await?;
-        let mut answer = String::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
-        Ok::<_, io::Error>(answer)
-    };
-    match tokio::time::timeout(SERVER_WITHIN, exchange).await {
-        Ok(Ok(answer)) => said(&answer),
-        Ok(Err(_)) => ServerState::Closes,
-        Err(_) => ServerState::Silent,
-    }
+    let response = tokio::time::timeout(SERVER_WITHIN, srvr(stream)).await;
+    response.map_or(ServerState::Silent, |response| said(&response.unwrap_or_default()))
 }
 
 /// Returns the state of a server to which the connection failed with `error`.
@@ -73,7 +62,7 @@ fn unreachable(error: &io::Error) -> ServerState {
 fn said(answer: &str) -> ServerState {
     if answer.is_empty() {
         ServerState::Closes
-    } else if answer.contains("not currently serving requests") || mode(answer) == Some(READ_ONLY) {
+    } else if Srvr::parse(answer) == Srvr::NoQuorum || mode(answer) == Some(READ_ONLY) {
         ServerState::NoQuorum
     } else {
         ServerState::Serves
@@ -89,7 +78,8 @@ fn mode(answer: &str) -> Option<&str> {
 pub(crate) async fn ask(network: &SharedNetwork, hosts: &str) -> Option<CoordinationService> {
     let all = async {
         for server in hosts.split(',') {
-            let answer = tokio::time::timeout(SERVER_WITHIN, srvr(network, server.trim())).await;
+            let query = async { srvr(network.connect(server.trim()).await.ok()?).await };
+            let answer = tokio::time::timeout(SERVER_WITHIN, query).await;
             if let Some(service) = answer.ok().flatten().as_deref().and_then(parse) {
                 return Some(service);
             }
@@ -99,12 +89,11 @@ pub(crate) async fn ask(network: &SharedNetwork, hosts: &str) -> Option<Coordina
     tokio::time::timeout(ALL_WITHIN, all).await.ok().flatten()
 }
 
-async fn srvr(network: &SharedNetwork, server: &str) -> Option<String> {
-    let mut stream = network.connect(server).await.ok()?;
-    stream.write_all(b"srvr").await.ok()?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.ok()?;
-    Some(answer)
+async fn srvr(stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<String> {
+    let mut response = Vec::new();
+    let (reader, writer) = tokio::io::split(stream);
+    Word::Srvr.send(tokio::io::join(reader.take(ANSWER_BYTES_MAX), writer), &mut response).await.ok()?;
+    String::from_utf8(response).ok()
 }
 
 /// Parses a server's answer to `srvr`, ZooKeeper's command for its state. Returns `None` if the answer lacks the version or the

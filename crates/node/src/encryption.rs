@@ -265,7 +265,7 @@ impl Encryption {
     /// Describes the certificates that end soon, or have ended.
     fn ending(&self, now_ms: u64) -> Vec<String> {
         let both = [("tls.cert", self.expires_ms()), ("http.cert", self.http_expires_ms())];
-        let soon = now_ms.saturating_add(u64::try_from(ENDS_SOON.as_millis()).unwrap_or(u64::MAX));
+        let soon = now_ms.saturating_add(proto::millis(ENDS_SOON));
         let ending = both.into_iter().filter_map(|(key, at)| Some((key, at.filter(|at| *at < soon)?)));
         ending.map(|(key, at)| format!("{key} expires on {}", certificates::day(at))).collect()
     }

@@ -61,3 +61,8 @@ pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The default TCP port of a node.
 pub const DEFAULT_PORT: u16 = 10601;
+
+/// Converts a duration to milliseconds, the unit of durations in messages and records. Rounds down and saturates.
+pub fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -184,7 +184,7 @@ impl InProcessAttempt {
             let (gap, is_alone) = (before.elapsed(), permit.borrow().is_some_and(|permit| permit.is_alone));
             left = left.saturating_sub(if is_alone { gap - suspended(gap) } else { gap });
         }
-        u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+        proto::millis(timeout)
     }
 
     /// Creates the result of successful work. On a full disk its output is lost, but the attempt still counts as successful.

@@ -265,7 +265,7 @@ impl Ledger {
     /// is removed last for the limit of bytes. Unarchived output is removed only after all other output.
     pub(crate) fn surplus(&mut self, now_ms: u64) -> Vec<AttemptId> {
         let Retention { attempts_max, bytes_max, age_max } = self.retention;
-        let age_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
+        let age_ms = proto::millis(age_max);
         let mut surplus = Vec::new();
         self.readers.expire(now_ms);
         let stored = |attempt| self.entries.get(&attempt)?.retained;

@@ -46,7 +46,7 @@ pub use options::{command, option, options, spec};
 pub use requirements::Requirements;
 #[cfg(any(test, feature = "schema"))]
 pub use schema::schema;
-pub use syntax::{Form, millis, months_warning, parse_duration, parse_size};
+pub use syntax::{Form, months_warning, parse_duration, parse_size};
 
 /// Kind of the tasks that run commands.
 pub const EXEC: &str = "exec";

@@ -14,13 +14,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::job::{self, FanOut};
+use proto::millis;
 use proto::placing::{Placing, Term};
 use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, Rules, TaskSpec};
 
 use crate::declare::declare;
 use crate::syntax::{
     BOOLEAN, CONDITION, CONTENT, DURATION, JOB_NAME, LOST_POLICY, MODE, PARAMETER, PERCENT, PID_NAMESPACE,
-    RATE, SCRIPT, SIZE, TERM, TEXT, TIME, at_least, millis, range,
+    RATE, SCRIPT, SIZE, TERM, TEXT, TIME, at_least, range,
 };
 use crate::{Form, Scope, Shape, TaskOption, released};
 

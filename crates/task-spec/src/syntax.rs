@@ -242,11 +242,6 @@ pub fn months_warning(text: &str) -> Option<String> {
     })
 }
 
-/// Converts a duration to milliseconds, saturating.
-pub fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

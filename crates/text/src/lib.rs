@@ -6,6 +6,7 @@
 
 mod duration;
 mod encoding;
+mod escape;
 mod file;
 mod hints;
 mod home;
@@ -19,13 +20,16 @@ mod time;
 
 pub use duration::parse_duration;
 pub use encoding::{Decoded, Encoding, NotText, decode};
+pub use escape::{escape, is_hidden, toml_string};
 pub use file::{Unreadable, read_utf8, utf8};
 pub use hints::toml_slip;
 pub use home::{NoHome, from_home};
 pub use lines::Lines;
 pub use nesting::{TooDeep, check_toml_depth};
 pub use pattern::matches_pattern;
-pub use phrase::{and, count, excerpt, seconds, with_causes};
+pub use phrase::{
+    and, count, counted, date_in_seconds, excerpt, hex, in_parentheses, plural, seconds, with_causes,
+};
 pub use size::parse_bytes;
 pub use suggestion::{nearest, unknown_field};
 pub use time::{NoTime, parse_time};

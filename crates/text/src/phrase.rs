@@ -1,5 +1,5 @@
 use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Formats an error with all of its causes: "the log could not be opened: the session ended". Leaves out a cause if the text ends
 /// with it already.
@@ -53,6 +53,33 @@ pub fn count(number: u64) -> String {
 /// Formats seconds with one decimal: "3.2 s".
 pub fn seconds(span: Duration) -> String {
     format!("{:.1} s", span.as_secs_f64())
+}
+
+/// Formats a number with commas, followed by a regular noun: "1 task", "2,000 tasks".
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Like [`counted`], without commas.
+pub fn plural(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Returns " (text)", or nothing if the text is empty.
+pub fn in_parentheses(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!(" ({text})") }
+}
+
+/// Formats bytes as lowercase hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Formats a Unix time in milliseconds as in RFC 3339, without fractions of a second.
+pub fn date_in_seconds(ms: u64) -> String {
+    // The formatter fails for years after 9999.
+    const MS_MAX: u64 = 253_402_300_799_999;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms.min(MS_MAX))).to_string()
 }
 
 #[cfg(test)]

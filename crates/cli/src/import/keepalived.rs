@@ -9,7 +9,7 @@ use keepalived::{File, Includes, NODES_MAX, Severity};
 use proto::NodeId;
 use text::Unreadable;
 
-use super::{TOTAL_BYTES_MAX, counted, read, usage};
+use super::{TOTAL_BYTES_MAX, read, usage};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output;
@@ -56,10 +56,10 @@ pub(super) fn run(args: &KeepalivedArgs) -> Result<Exit, Failure> {
     let count = |severity| conversion.findings.iter().filter(|finding| finding.severity == severity).count();
     output::say(&format!(
         "taskd: imported {} from {}; {} not imported, {}",
-        counted(conversion.services, "service"),
-        counted(files.len(), "file"),
-        counted(count(Severity::NotImported), "statement"),
-        counted(count(Severity::Warning), "warning"),
+        text::plural(conversion.services, "service"),
+        text::plural(files.len(), "file"),
+        text::plural(count(Severity::NotImported), "statement"),
+        text::plural(count(Severity::Warning), "warning"),
     ));
     Ok(if count(Severity::NotImported) == 0 { Exit::Ok } else { Exit::Failure })
 }

@@ -2,8 +2,9 @@
 
 use proto::job::{JobName, JobView, Param, ParamType, RunSummary, StepOutline};
 use proto::task::Condition;
+use text::date_in_seconds;
 
-use crate::output::{self, Tone, ago, date_in_seconds, elapsed, fields, span, table};
+use crate::output::{self, Tone, ago, elapsed, fields, span, table};
 
 /// Length to which a description is shortened in the list of jobs.
 const DESCRIPTION_CHARS_MAX: usize = 60;

@@ -117,7 +117,7 @@ impl Snapshot {
             file.extend_from_slice(&node.data);
             file.push(b'\n');
         }
-        let sha256 = hex(Sha256::new_with_prefix(&file));
+        let sha256 = text::hex(&Sha256::digest(&file));
         line(&mut file, &LastLine { nodes: self.nodes.len(), sha256 })?;
         Ok(file)
     }
@@ -133,7 +133,7 @@ impl Snapshot {
             let line = file.line()?;
             let Ok(NodeLine { path, bytes }) = parse(&line) else {
                 let last: LastLine = parse(&line)?;
-                if hex(before) != last.sha256 {
+                if text::hex(&before.finalize()) != last.sha256 {
                     return Err(damaged("checksum mismatch"));
                 }
                 if last.nodes != nodes.len() || !file.from.fill_buf()?.is_empty() {
@@ -228,10 +228,6 @@ fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, Unusable> {
 
 fn damaged(what: &str) -> Unusable {
     Unusable::Damaged(text::excerpt(what, 200))
-}
-
-fn hex(hash: Sha256) -> String {
-    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -7,14 +7,10 @@ use std::time::Duration;
 
 use ensemble::{Silence, Word};
 use tls::Tls;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Timeout of one query. The first handshake of a JVM is slow.
 const WITHIN: Duration = Duration::from_secs(3);
-
-/// Upper bound on a response, in bytes.
-const BYTES_MAX: u64 = 256 * 1024;
 
 /// The reason why a server did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,15 +24,10 @@ pub(crate) enum Failure {
 pub(crate) async fn ask(tls: &Tls, host: &str, port: u16, word: Word) -> Result<String, Failure> {
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await.map_err(|error| Failure::Silent(error.into()))?;
-        let mut stream = tls.connect_to_ensemble(stream, host).await.map_err(|error| failed(&error))?;
+        let stream = tls.connect_to_ensemble(stream, host).await.map_err(|error| failed(&error))?;
         let mut response = Vec::new();
-        let done = async {
-            stream.write_all(word.name().as_bytes()).await?;
-            stream.flush().await?;
-            (&mut stream).take(BYTES_MAX).read_to_end(&mut response).await
-        };
         // In TLS 1.3, the client learns only here that its certificate was rejected. A server may close without `close_notify`.
-        match done.await {
+        match word.send(stream, &mut response).await {
             _ if !response.is_empty() => Ok(String::from_utf8_lossy(&response).into_owned()),
             Ok(_) => Err(Failure::Silent(Silence::Closed)),
             Err(error) => Err(failed(&error)),

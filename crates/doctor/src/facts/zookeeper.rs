@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coord::{Hosts, Server as Address};
-use ensemble::{Environment, Paths, Silence, Srvr, Word, ZooCfg, ask};
+use ensemble::{Environment, KEEPER, Paths, Silence, Srvr, Word, ZooCfg, ask};
 use futures::future::join_all;
 use tls::Tls;
 
@@ -22,9 +22,6 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Upper bound on the number of servers that are asked.
 const SERVERS_MAX: usize = 16;
-
-/// Text in the version of taskd's own keeper.
-const KEEPER: &str = "taskd-keeper";
 
 /// Main class of a server. Its configuration file is the next argument.
 const MAIN: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";

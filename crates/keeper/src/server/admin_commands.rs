@@ -253,7 +253,7 @@ fn describe_connection(
 fn dump(server: &Connections, text: &mut String) -> fmt::Result {
     let now = server.now();
     // Converts an instant of the monotonic clock to a date.
-    let date = |ms: u64| Date(now.wall_ms + ms as i64 - (now.monotonic.as_nanos() / 1_000_000) as i64);
+    let date = |ms: u64| java_date(now.wall_ms + ms as i64 - (now.monotonic.as_nanos() / 1_000_000) as i64);
     writeln!(text, "SessionTracker dump:")?;
     let buckets: Vec<_> = server.core.expiries().collect();
     let sessions: usize = buckets.iter().map(|(_, sessions)| sessions.len()).sum();
@@ -300,33 +300,10 @@ fn in_ms(instant: Instant) -> u64 {
     instant.as_nanos() / 1_000_000
 }
 
-/// Milliseconds since 1970, displayed in the format of Java's `Date`, in UTC.
-struct Date(i64);
-
-impl fmt::Display for Date {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0.div_euclid(1_000);
-        let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-        // Days to a date by eras of 400 years that begin in March: Howard Hinnant, "chrono-compatible low-level date
-        // algorithms", civil_from_days.
-        let shifted = days + 719_468;
-        let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-        let year_of_era =
-            (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-        let month = (month_from_march + 2) % 12;
-        let year = year_of_era + era * 400 + i64::from(month < 2);
-        let weekday = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-        let months = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        let name = |names: &[&'static str], index: i64| {
-            usize::try_from(index).ok().and_then(|index| names.get(index).copied()).unwrap_or("?")
-        };
-        let (weekday, month) = (name(&weekday, days.rem_euclid(7)), name(&months, month));
-        let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-        write!(formatter, "{weekday} {month} {day:02} {hour:02}:{minute:02}:{second:02} UTC {year}")
-    }
+/// Formats a Unix time in milliseconds like Java's `Date`, in UTC.
+fn java_date(ms: i64) -> String {
+    let time = jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX);
+    time.strftime("%a %b %d %H:%M:%S UTC %Y").to_string()
 }
 
 /// Returns the total size of the files in a directory; 0 if it cannot be read.
@@ -358,7 +335,7 @@ mod tests {
             (951_782_400_000, "Tue Feb 29 00:00:00 UTC 2000"),
             (4_107_542_399_000, "Sun Feb 28 23:59:59 UTC 2100"),
         ] {
-            assert_eq!(Date(ms).to_string(), expected);
+            assert_eq!(java_date(ms), expected);
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use clock::{Instant, SharedClock};
 use dispatcher::RunnerSeen;
 use failpoints::{Bug, Failpoints};
+use proto::millis;
 use proto::operate::Operations;
 use proto::status::{FenceStatus, LogStatus, Stalls};
 use proto::task::TaskState;
@@ -120,7 +121,6 @@ impl Monitor {
             return Stalls::default();
         }
         let mut stalls = network;
-        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         let beyond = |span, units: u32| (span >= self.unit * units).then(|| millis(span));
         if let Some((uncommitted, unanswered)) = self.ages(state) {
             stalls.commit_ms = beyond(uncommitted, reachability::FAILS_AFTER);

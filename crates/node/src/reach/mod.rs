@@ -13,6 +13,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::FuturesUnordered;
 use proto::NodeId;
+use proto::millis;
 use proto::status::{ProbeFailure, Stalls};
 use quorum::{Member, Readiness, View};
 use reachability::{ClaimCheck, Monitor, Probe, Role, Target};
@@ -215,7 +216,6 @@ fn role(impaired_for: Option<Duration>, view: &View) -> Role {
 }
 
 fn stalls(monitor: &Monitor, members: &BTreeMap<u64, &Member>, now: Instant) -> Stalls {
-    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let mut stalls = Stalls::default();
     for (target, span, error) in monitor.failures(now) {
         let mut failure = ProbeFailure::default();

@@ -90,8 +90,7 @@ fn rules(file: &Path) -> Option<String> {
 fn hash(file: &str) -> Option<String> {
     let id = fs::read_to_string(file).ok()?;
     let id = id.trim();
-    let digest = Sha256::digest(format!("taskd {id}"));
-    let digits: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = text::hex(&Sha256::digest(format!("taskd {id}")));
     (!id.is_empty()).then(|| digits.chars().take(HASH_DIGITS).collect())
 }
 

@@ -64,7 +64,7 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
     let leader = view.leader.as_ref()?;
     let lease_ms = match &view.role {
         quorum::Role::Elected(term) | quorum::Role::Suspended(term) if term.token.epoch == leader.epoch => {
-            Some(u64::try_from(term.lease.remaining().as_millis()).unwrap_or(u64::MAX))
+            Some(proto::millis(term.lease.remaining()))
         }
         _ => None,
     };
@@ -91,7 +91,7 @@ pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Opera
 /// Adds what the leader knows about a node that runs tasks, such as its number of slots.
 pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
     let absent = input.absent.iter().find(|absent| absent.node == seen.node && !absent.stopped);
-    if let Some((absent, heard_ms)) = absent.zip(seen.heard.map(super::millis))
+    if let Some((absent, heard_ms)) = absent.zip(seen.heard.map(proto::millis))
         && heard_ms < HEARD_WITHIN_MS
         && absent.since_ms.saturating_add(HEARD_WITHIN_MS) < input.wall_ms
         && input.members.iter().all(|member| member.node != seen.node)
@@ -101,7 +101,7 @@ pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
     }
     for member in input.members.iter_mut().filter(|member| member.node == seen.node) {
         member.slots = Some(seen.slots);
-        member.heard_ms = seen.heard.map(super::millis);
+        member.heard_ms = seen.heard.map(proto::millis);
         member.fault.clone_from(&seen.fault);
     }
 }

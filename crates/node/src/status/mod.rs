@@ -22,6 +22,7 @@ use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
 use proto::api::Via;
+use proto::millis;
 use proto::status::{ClusterStatus, CoordinationStatus, Health, ServerStatus, Stalls};
 use tokio::sync::watch;
 
@@ -302,8 +303,4 @@ fn coordination_now(identity: &Identity, published: &NodeState, now: Instant) ->
         servers: Vec::new(),
         service: published.service.clone(),
     }
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

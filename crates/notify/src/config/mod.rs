@@ -86,7 +86,7 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
     if is_ping && events.iter().any(|event| is_success(*event)) {
         recorded.insert(Event::Failed);
     }
-    let late_after_ms = u64::try_from(late_after.as_millis()).unwrap_or(u64::MAX);
+    let late_after_ms = proto::millis(late_after);
     let route =
         Route { events: recorded, schedules, jobs, kinds, late_after_ms, output, delivery_checksum: 0 };
     let mut target = Target { route, events, method, interval, link, ca };

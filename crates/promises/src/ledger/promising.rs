@@ -91,7 +91,7 @@ impl Ledger {
             return Err(self.denial("is the leader and can reach ZooKeeper"));
         }
         let duration = if is_binding { self.bind(key, now) } else { self.duration(&key) };
-        Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+        Ok(proto::millis(duration))
     }
 
     /// Records a request for a subject.

@@ -57,7 +57,7 @@ pub struct Rate {
 impl Rate {
     /// Creates a limit of `count` starts per `period`. The values are validated when the task is submitted.
     pub fn new(count: u32, period: Duration) -> Self {
-        Self { count, period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX) }
+        Self { count, period_ms: crate::millis(period) }
     }
 }
 

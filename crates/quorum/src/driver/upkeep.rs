@@ -41,7 +41,7 @@ impl Restore {
 impl Driver {
     /// Returns a random time of up to a third of `span`. Used to keep many nodes from acting at the same moment.
     pub(super) fn spread(&mut self, span: Duration) -> Duration {
-        let ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        let ms = proto::millis(span);
         Duration::from_millis(self.uuids.below(ms / 3))
     }
 

@@ -1,9 +1,10 @@
 //! Recovery from a rollback: records the operator's acceptance, and resumes the cluster once earlier attempts have ended.
 
 use coord::Op;
+use proto::millis;
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 
-use super::history::{History, TermStart, millis};
+use super::history::{History, TermStart};
 use super::verify::{Stored, Verifier, VerifyError};
 use crate::calls::CONTENDED_MAX;
 

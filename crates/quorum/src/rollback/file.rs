@@ -87,7 +87,7 @@ impl MarkFile {
 }
 
 fn checksum(json: &str) -> String {
-    Sha256::digest(json).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    text::hex(&Sha256::digest(json)[..8])
 }
 
 fn encode(slot: &Slot) -> io::Result<Vec<u8>> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::millis;
 use proto::{ClusterId, Epoch, Incarnation};
 use serde::{Deserialize, Serialize};
 
@@ -198,11 +199,6 @@ impl History {
         (reached.config < seen.config)
             .then(|| "has seen a newer configuration than the stored one".to_owned())
     }
-}
-
-/// Converts a duration to milliseconds, saturating.
-pub(super) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

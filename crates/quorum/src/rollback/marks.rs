@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use coord::SessionId;
+use proto::millis;
 use proto::{ClusterId, Epoch, FencingToken};
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 
 use super::Rollback;
 use super::file::MarkFile;
-use super::history::{History, Incident, Mark, Point, millis};
+use super::history::{History, Incident, Mark, Point};
 
 /// Deadline for a read or write of the mark, including the wait for an earlier one.
 const DISK_WITHIN: Duration = Duration::from_secs(3);

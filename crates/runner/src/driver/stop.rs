@@ -48,9 +48,7 @@ impl Driver {
     /// should not ask for that.
     pub(super) fn leave_ms(&self) -> Option<u64> {
         match self.closing {
-            Closing::Leave { more } if !self.extended => {
-                Some(u64::try_from(more.as_millis()).unwrap_or(u64::MAX)).filter(|ms| *ms > 0)
-            }
+            Closing::Leave { more } if !self.extended => Some(proto::millis(more)).filter(|ms| *ms > 0),
             _ => None,
         }
     }

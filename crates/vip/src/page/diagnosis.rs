@@ -100,7 +100,8 @@ impl<'a> StatusInput<'a> {
                 format!("{node} has an unreadable report: {}", why.unwrap_or_default())
             }
             Obstacle::Drained => {
-                let why = drained.get(node).map(|drained| in_brackets(&drained.why)).unwrap_or_default();
+                let why =
+                    drained.get(node).map(|drained| text::in_parentheses(&drained.why)).unwrap_or_default();
                 format!("{}{why}", words())
             }
             Obstacle::Unlabelled if self.config.is_some_and(|config| !config.admits(node)) => words(),
@@ -495,8 +496,4 @@ fn evict(mac: &str, meanwhile: &str) -> String {
 fn on(nodes: &[&NodeId], why: &str) -> String {
     let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     format!("on {}, {why}", and(&names))
-}
-
-pub(super) fn in_brackets(text: &str) -> String {
-    if text.is_empty() { String::new() } else { format!(" ({text})") }
 }

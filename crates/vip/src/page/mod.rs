@@ -84,7 +84,7 @@ pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<Stri
         return (troubles, Vec::new());
     }
     let drained = view.drained.iter().map(|(node, drained)| {
-        let why = diagnosis::in_brackets(&drained.why);
+        let why = text::in_parentheses(&drained.why);
         format!(
             "{node} is drained{why} and is not eligible for virtual IPs; to undo, run: taskd vip undrain \
              {node}"

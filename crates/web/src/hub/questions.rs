@@ -40,7 +40,7 @@ async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     loop {
         let (after, behind) = lock(&hub.feed).wanted();
         let patience = if behind { Duration::ZERO } else { PATIENCE };
-        let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
+        let patience_ms = proto::millis(patience);
         let answer = visitor.ask(patience + WITHIN, |api, context| async move {
             api.changes(context, Via::Client, after, patience_ms).await
         });
