@@ -48,6 +48,20 @@ pub(crate) struct ReportedState {
 }
 
 impl ReportedState {
+    pub(crate) const fn new(readiness: Readiness) -> Self {
+        Self {
+            readiness,
+            given_up: None,
+            serving: None,
+            progress: None,
+            ended: None,
+            resign: None,
+            keep: None,
+            reach: None,
+            slow_link: false,
+        }
+    }
+
     /// Returns whether this node can lead, and if not, why.
     pub(crate) fn readiness(&self) -> Readiness {
         match &self.given_up {
@@ -77,18 +91,7 @@ pub(crate) struct Inbox {
 impl Handle {
     pub(crate) fn new(publisher: &Publisher, request_timeout: Duration) -> (Self, Inbox) {
         let readiness = Readiness::NotReady { why: "the node is starting".into() };
-        let first = ReportedState {
-            readiness,
-            given_up: None,
-            serving: None,
-            progress: None,
-            ended: None,
-            resign: None,
-            keep: None,
-            reach: None,
-            slow_link: false,
-        };
-        let (reported, inbox_reported) = watch::channel(first);
+        let (reported, inbox_reported) = watch::channel(ReportedState::new(readiness));
         let (requests, inbox_requests) = mpsc::channel(REQUESTS_MAX);
         let handle =
             Self { view: publisher.subscribe(), reported: Arc::new(reported), requests, request_timeout };
@@ -185,15 +188,8 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn handover(&self, to: Option<NodeId>) -> Result<NodeId, HandoverError> {
-        let exchange = async {
-            let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::Handover { to, reply }).await.ok()?;
-            answer.await.ok()
-        };
-        match tokio::time::timeout(self.request_timeout, exchange).await {
-            Ok(answer) => answer.unwrap_or(Err(HandoverError::Stopped)),
-            Err(_) => Err(HandoverError::TimedOut),
-        }
+        let timeout = HandoverError::TimedOut;
+        self.call(|reply| Request::Handover { to, reply }, HandoverError::Stopped, timeout).await
     }
 
     /// Sets a node's priority for leading; the highest leads. If a node with a higher priority than the leader's can
@@ -207,15 +203,9 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), PriorityError> {
-        let exchange = async {
-            let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::SetPriority { node, priority, reply }).await.ok()?;
-            answer.await.ok()
-        };
-        match tokio::time::timeout(self.request_timeout, exchange).await {
-            Ok(answer) => answer.unwrap_or(Err(PriorityError::Stopped)),
-            Err(_) => Err(PriorityError::Unknown("the request timed out".into())),
-        }
+        let timeout = PriorityError::Unknown("the request timed out".into());
+        self.call(|reply| Request::SetPriority { node, priority, reply }, PriorityError::Stopped, timeout)
+            .await
     }
 
     /// Lets the cluster use the features of a new release, by raising its [level](proto::level). Refused while any
@@ -232,15 +222,8 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn finish_upgrade(&self, without: Vec<NodeId>) -> Result<UpgradeFinished, UpgradeError> {
-        let exchange = async {
-            let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::FinishUpgrade { without, reply }).await.ok()?;
-            answer.await.ok()
-        };
-        match tokio::time::timeout(self.request_timeout, exchange).await {
-            Ok(answer) => answer.unwrap_or(Err(UpgradeError::Stopped)),
-            Err(_) => Err(UpgradeError::Unknown("the request timed out".into())),
-        }
+        let timeout = UpgradeError::Unknown("the request timed out".into());
+        self.call(|reply| Request::FinishUpgrade { without, reply }, UpgradeError::Stopped, timeout).await
     }
 
     /// Accepts the loss of data after a [`Rollback`](crate::Rollback). The nodes then resume automatically, once all
@@ -254,15 +237,9 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn accept_rollback(&self, request: AcceptRollback) -> Result<RollbackAccepted, VerifyError> {
-        let exchange = async {
-            let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::AcceptRollback { request, reply }).await.ok()?;
-            answer.await.ok()
-        };
-        match tokio::time::timeout(self.request_timeout, exchange).await {
-            Ok(answer) => answer.unwrap_or(Err(VerifyError::Disconnected)),
-            Err(_) => Err(coord::WriteError::Unknown.into()),
-        }
+        let timeout = coord::WriteError::Unknown.into();
+        self.call(|reply| Request::AcceptRollback { request, reply }, VerifyError::Disconnected, timeout)
+            .await
     }
 
     /// Removes a node that has left the cluster from the list of known nodes. If the request is repeated, it fails but
@@ -276,15 +253,8 @@ impl Handle {
     ///
     /// Dropping the future does not withdraw the request.
     pub async fn forget_node(&self, node: NodeId) -> Result<(), ForgetError> {
-        let exchange = async {
-            let (reply, answer) = oneshot::channel();
-            self.requests.send(Request::ForgetNode { node, reply }).await.ok()?;
-            answer.await.ok()
-        };
-        match tokio::time::timeout(self.request_timeout, exchange).await {
-            Ok(answer) => answer.unwrap_or(Err(ForgetError::Stopped)),
-            Err(_) => Err(ForgetError::Unknown("the request timed out".into())),
-        }
+        let timeout = ForgetError::Unknown("the request timed out".into());
+        self.call(|reply| Request::ForgetNode { node, reply }, ForgetError::Stopped, timeout).await
     }
 
     /// Requests that members, candidates and priorities are read again soon. The new state appears in the
@@ -292,6 +262,21 @@ impl Handle {
     pub fn refresh(&self) {
         // If the queue is full, a refresh follows from the requests in it, or the driver has stopped reading.
         let _ = self.requests.try_send(Request::Refresh);
+    }
+
+    /// Sends a request and waits for its result. Fails with `stopped` if the driver has exited, or with `timeout`.
+    async fn call<T, E>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Request,
+        stopped: E,
+        timeout: E,
+    ) -> Result<T, E> {
+        let exchange = async {
+            let (reply, response) = oneshot::channel();
+            self.requests.send(request(reply)).await.ok()?;
+            response.await.ok()
+        };
+        tokio::time::timeout(self.request_timeout, exchange).await.map_err(|_| timeout)?.ok_or(stopped)?
     }
 
     fn tell(&self, change: impl FnOnce(&mut ReportedState)) {

@@ -111,20 +111,7 @@ impl Ended {
         started_ms: Option<u64>,
         clock: &SharedClock,
     ) -> Self {
-        let ended_ms = clock.wall().0;
-        let outcome = Outcome {
-            attempt,
-            end,
-            started_ms,
-            ended_ms,
-            output_bytes: 0,
-            checkpoint: None,
-            node_failed: false,
-            leftovers: None,
-            usage: None,
-            result: None,
-            tail: None,
-        };
+        let outcome = plain_outcome(attempt, end, started_ms, clock.wall().0);
         Self { outcome, on_disk: None, problem: None }
     }
 
@@ -141,6 +128,28 @@ impl Ended {
 pub(crate) fn shortened(mut message: String) -> String {
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message
+}
+
+/// Returns an outcome without output, result or node fault.
+pub(crate) fn plain_outcome(
+    attempt: AttemptId,
+    end: AttemptEnd,
+    started_ms: Option<u64>,
+    ended_ms: u64,
+) -> Outcome {
+    Outcome {
+        attempt,
+        end,
+        started_ms,
+        ended_ms,
+        output_bytes: 0,
+        checkpoint: None,
+        node_failed: false,
+        leftovers: None,
+        usage: None,
+        result: None,
+        tail: None,
+    }
 }
 
 #[cfg(test)]

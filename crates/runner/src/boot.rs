@@ -15,6 +15,7 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 
 use crate::adopt::Adopted;
+use crate::attempt::plain_outcome;
 use crate::blocking::blocking;
 use crate::cgroup::Parent;
 use crate::error::BootFailure;
@@ -344,17 +345,5 @@ fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outco
 
 fn lost(attempt: AttemptId, now_ms: u64) -> Outcome {
     let end = AttemptEnd::Lost { reason: "the node's daemon was restarted".to_owned() };
-    Outcome {
-        attempt,
-        end,
-        started_ms: None,
-        ended_ms: now_ms,
-        output_bytes: 0,
-        checkpoint: None,
-        node_failed: false,
-        leftovers: None,
-        usage: None,
-        result: None,
-        tail: None,
-    }
+    plain_outcome(attempt, end, None, now_ms)
 }

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-use crate::attempt::{Control, Ended, NodeProblem, shortened};
+use crate::attempt::{Control, Ended, NodeProblem, plain_outcome, shortened};
 use crate::blocking::blocking;
 use crate::deadline::Permit;
 use crate::service::{Holds, Reports, WorkError};
@@ -190,17 +190,8 @@ impl InProcessAttempt {
     /// Creates the result of successful work. On a full disk its output is lost, but the attempt still counts as successful.
     async fn succeeded(self, started_ms: u64, ended_ms: u64, output: Vec<u8>) -> Ended {
         let outcome = Outcome {
-            attempt: self.attempt,
-            end: AttemptEnd::Exited { code: 0 },
-            started_ms: Some(started_ms),
-            ended_ms,
             output_bytes: output.len() as u64,
-            checkpoint: None,
-            node_failed: false,
-            leftovers: None,
-            usage: None,
-            result: None,
-            tail: None,
+            ..plain_outcome(self.attempt, AttemptEnd::Exited { code: 0 }, Some(started_ms), ended_ms)
         };
         if output.is_empty() {
             return Ended { outcome, on_disk: None, problem: None };

@@ -42,17 +42,12 @@ impl<'a, 'i> Field<'a, 'i> {
 
     /// Returns the value if it is a text that is not empty. Otherwise adds a problem that tells the operator to write `wanted`.
     pub fn text(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<&'a str> {
-        match self.value.get_ref() {
-            DeValue::String(text) if text.trim().is_empty() => {
-                self.refuse(problems, format!("must not be empty: expected {wanted}"));
-                None
-            }
-            DeValue::String(text) => Some(text),
-            _ => {
-                self.mistyped(problems, wanted);
-                None
-            }
+        let text = self.any_text(problems, wanted)?;
+        if text.trim().is_empty() {
+            self.refuse(problems, format!("must not be empty: expected {wanted}"));
+            return None;
         }
+        Some(text)
     }
 
     /// Returns the value if it is a text, which may be empty.

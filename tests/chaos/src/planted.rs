@@ -59,7 +59,7 @@ pub fn run(workspace: &Workspace) -> Result<()> {
 
 /// The names of the bugs, as `Bug::name` spells them.
 fn bugs(source: &str) -> Vec<String> {
-    let names = source.lines().filter_map(|line| line.trim().strip_prefix("Self::")?.split_once("=> \""));
+    let names = source.lines().filter_map(|line| line.split_once(" = \""));
     names.filter_map(|(_, rest)| rest.split('"').next()).map(str::to_owned).collect()
 }
 
@@ -210,6 +210,6 @@ mod tests {
         let source = include_str!("../../../crates/failpoints/src/bug.rs");
         let bugs = bugs(source);
         assert!(bugs.len() >= 8 && bugs.contains(&"no-lease".to_owned()), "{bugs:?}");
-        assert_eq!(bugs.len(), source.matches("=> \"").count());
+        assert_eq!(bugs.len(), failpoints::Bug::EVERY.len());
     }
 }

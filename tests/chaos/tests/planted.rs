@@ -71,9 +71,9 @@ fn workspace() -> BTreeMap<PathBuf, String> {
 /// The variants as the source has them, since a list of them could have forgotten one.
 fn variants() -> Vec<String> {
     let text = fs::read_to_string(root().join("crates/failpoints/src/bug.rs")).unwrap();
-    let body = text.split_once("pub enum Bug {").unwrap().1.split_once("\n}").unwrap().0;
+    let body = text.split_once("bugs! {").unwrap().1.split_once("\n}").unwrap().0;
     let lines = body.lines().map(str::trim).filter(|line| !line.starts_with("//") && !line.is_empty());
-    lines.map(|line| line.trim_end_matches(',').to_owned()).collect()
+    lines.map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()
 }
 
 #[test]

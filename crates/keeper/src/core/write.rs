@@ -2,7 +2,7 @@ use bytes::Bytes;
 
 use super::dispatch::RequestInfo;
 use super::{Core, Output};
-use crate::state::{Caller, WriteOp};
+use crate::state::Caller;
 use crate::wire::{Code, OpCode, Reply, Request};
 
 impl Core {
@@ -11,9 +11,8 @@ impl Core {
         let ids =
             self.connections.get(&info.conn).map_or(&[][..], |connection| connection.identities.as_slice());
         let caller = Caller { session: info.session, ids, cxid: info.xid, time_ms: info.now.wall_ms };
-        let request = Request::decode(info.op, body).map(WriteOp::try_from);
-        let written = match request {
-            Ok(Ok(op)) => self.state.write(&caller, op),
+        let written = match Request::decode(info.op, body) {
+            Ok(request) => self.state.write(&caller, request),
             // `Reconfig` is the only write that ZooKeeper parses before it assigns a zxid.
             _ if info.op == OpCode::Reconfig => return Err(Code::MarshallingError),
             // ZooKeeper parses the header as part of the path here, so the path is always invalid.

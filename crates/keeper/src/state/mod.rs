@@ -1,7 +1,7 @@
 //! The durable state: znodes, sessions and the last zxid. It depends on the transactions only.
 //!
 //! ```text
-//!  WriteOp ──► State::write ──► Written { txn, result, changes }
+//!  Request ──► State::write ──► Written { txn, result, changes }
 //!                 checks, in ZooKeeper's order          │ logged
 //!                 apply ◄───────────────────────────────┘
 //!                   ▲         State::replay(txn) after a restart
@@ -53,7 +53,7 @@ pub use image::{Image, ImageError};
 pub use path::is_valid;
 pub use session::Session;
 pub use txn::{Edit, NodeKind, Txn, TxnBody};
-pub use written::{Caller, Change, ChangeKind, WriteOp, Written};
+pub use written::{Caller, Change, ChangeKind, Written};
 
 use crate::wire::{Acl, Perms};
 

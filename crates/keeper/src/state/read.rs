@@ -4,7 +4,7 @@
 use super::acl::redact;
 use super::node::Node;
 use super::tree::ROOT;
-use super::{AclList, State, permitted};
+use super::{State, permitted};
 use crate::wire::{Acl, Code, Id, Perms, Reply, Stat};
 
 impl State {
@@ -12,12 +12,6 @@ impl State {
     #[must_use]
     pub fn stat(&self, path: &str) -> Option<Stat> {
         self.node_at(path).map(Node::stat)
-    }
-
-    /// Returns the ACL of a znode, without a permission check.
-    #[must_use]
-    pub fn acl_of(&self, path: &str) -> Option<AclList> {
-        self.node_at(path).map(|node| node.acl.clone())
     }
 
     /// Handles `Exists`, which needs no permission.

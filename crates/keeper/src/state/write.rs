@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::acl::fixup;
 use super::apply::Origin;
 use super::slab::Slot;
-use super::{AclList, Caller, Edit, NodeKind, State, Txn, TxnBody, WriteOp, Written, path, permitted};
-use crate::wire::{Acl, Code, Create, CreateMode, Perms, Reply};
+use super::{AclList, Caller, Edit, NodeKind, State, Txn, TxnBody, Written, path, permitted};
+use crate::wire::{Acl, Code, Create, CreateMode, Perms, Reply, Request};
 
 /// A write that has passed all checks and can be applied.
 pub(super) enum Checked {
@@ -26,20 +26,22 @@ pub(super) enum CreateKind {
 
 impl State {
     /// Performs a write or refuses it. Both use a zxid, so there is always a transaction to log.
-    pub fn write(&mut self, caller: &Caller<'_>, op: WriteOp) -> Written {
-        let with_stat = matches!(op, WriteOp::Create2(_) | WriteOp::CreateContainer(_));
+    pub fn write(&mut self, caller: &Caller<'_>, op: Request) -> Written {
+        let with_stat = matches!(op, Request::Create2(_) | Request::CreateContainer(_));
         let checked = match op {
-            WriteOp::Multi(ops) => return self.multi(caller, ops),
-            WriteOp::Create(create) | WriteOp::Create2(create) => {
+            Request::Multi(ops) => return self.multi(caller, ops),
+            Request::Create(create) | Request::Create2(create) => {
                 self.check_create(caller, create, CreateKind::Ordinary)
             }
-            WriteOp::CreateContainer(create) => self.check_create(caller, create, CreateKind::Container),
-            WriteOp::CreateTtl { create, ttl } => self.check_create(caller, create, CreateKind::Ttl(ttl)),
-            WriteOp::Delete { path, version } => self.check_delete(caller, path, version),
-            WriteOp::SetData { path, data, version } => self.check_set_data(caller, path, data, version),
-            WriteOp::SetAcl { path, acl, version } => self.check_set_acl(caller, path, acl, version),
-            WriteOp::Check { path, version } => self.check_version(caller, &path, version),
-            WriteOp::Reconfig => Err(Code::ReconfigDisabled),
+            Request::CreateContainer(create) => self.check_create(caller, create, CreateKind::Container),
+            Request::CreateTtl { create, ttl } => self.check_create(caller, create, CreateKind::Ttl(ttl)),
+            Request::Delete { path, version } => self.check_delete(caller, path, version),
+            Request::SetData { path, data, version } => self.check_set_data(caller, path, data, version),
+            Request::SetAcl { path, acl, version } => self.check_set_acl(caller, path, acl, version),
+            Request::Check { path, version } => self.check_version(caller, &path, version),
+            Request::Reconfig { .. } => Err(Code::ReconfigDisabled),
+            // The core passes only writes.
+            _ => Err(Code::MarshallingError),
         };
         let (at, edit) = match checked {
             Ok(Checked::Edit(at, edit)) => (at, edit),

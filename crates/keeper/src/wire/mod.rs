@@ -64,8 +64,8 @@ pub use frame::{
 };
 pub use records::{
     Acl, AddWatchMode, ClientInfo, ConnectRequest, ConnectResponse, CreateMode, EventKind, Id, Perms,
-    ReplyHeader, RequestHeader, STATE_SYNC_CONNECTED, Stat, WatchedEvent, WatcherKind, XID_AUTH,
-    XID_NOTIFICATION, XID_PING, XID_SET_WATCHES,
+    ReplyHeader, RequestHeader, STATE_SYNC_CONNECTED, Stat, WatchedEvent, WatcherKind, XID_NOTIFICATION,
+    XID_PING,
 };
 pub use reply::{MultiResult, Reply};
 pub use request::{Create, MultiOp, MultiReadOp, Request, Watches};

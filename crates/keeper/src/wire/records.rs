@@ -8,10 +8,6 @@ use super::code::numbered;
 pub const XID_NOTIFICATION: i32 = -1;
 /// Xid of pings and their replies.
 pub const XID_PING: i32 = -2;
-/// Xid that clients use for `auth` requests.
-pub const XID_AUTH: i32 = -4;
-/// Xid that clients use to set watches again after a reconnect.
-pub const XID_SET_WATCHES: i32 = -8;
 
 /// Metadata of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -13,7 +13,7 @@ use tokio::time;
 
 use super::Shims;
 use super::supervision::{ShimEnd, kill_all};
-use crate::attempt::{EndRequest, Ended, NodeProblem};
+use crate::attempt::{EndRequest, Ended, NodeProblem, plain_outcome};
 use crate::blocking::blocking;
 use crate::fault::{Fault, NODE_PREFIX, Owner};
 use crate::shim::wire::{LastWords, OUTPUT_LOST};
@@ -105,20 +105,7 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
         Err(error) => {
             let end =
                 AttemptEnd::Lost { reason: format!("{NODE_PREFIX}could not record the outcome: {error}") };
-            let started_ms = Some(now_ms);
-            Outcome {
-                attempt,
-                end,
-                started_ms,
-                ended_ms: now_ms,
-                output_bytes: 0,
-                checkpoint: None,
-                node_failed: true,
-                leftovers: None,
-                usage: None,
-                result: None,
-                tail: None,
-            }
+            Outcome { node_failed: true, ..plain_outcome(attempt, end, Some(now_ms), now_ms) }
         }
     }
 }
@@ -141,17 +128,10 @@ impl ShimEnd {
             }
         };
         Outcome {
-            attempt,
-            end,
-            started_ms,
-            ended_ms: now_ms,
             output_bytes: capture::end(dir).unwrap_or(0),
-            checkpoint: None,
             node_failed,
-            leftovers: None,
-            usage: None,
-            result: None,
             tail: tail::recover(dir),
+            ..plain_outcome(attempt, end, started_ms, now_ms)
         }
     }
 }

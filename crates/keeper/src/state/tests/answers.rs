@@ -3,7 +3,7 @@
 use super::*;
 
 /// Asks in this order; each answer was recorded from ZooKeeper: a path (or nothing) or an error.
-fn agree(asker: &mut Asker, rows: Vec<(WriteOp, Result<&str, Code>)>) {
+fn agree(asker: &mut Asker, rows: Vec<(Request, Result<&str, Code>)>) {
     for (op, expected) in rows {
         let answer = match asker.result(op.clone()) {
             Ok(Reply::Path(path) | Reply::PathStat { path, .. }) => Ok(path),
@@ -15,8 +15,8 @@ fn agree(asker: &mut Asker, rows: Vec<(WriteOp, Result<&str, Code>)>) {
     }
 }
 
-fn flags(path: &str, flags: i32) -> WriteOp {
-    WriteOp::Create(create(path, "", flags))
+fn flags(path: &str, flags: i32) -> Request {
+    Request::Create(create(path, "", flags))
 }
 
 #[test]
@@ -55,16 +55,16 @@ fn creates() {
             (flags("/f6", 6), Err(Unimplemented)),
             (flags("/f7", 7), Err(BadArguments)),
             (flags("/f-", -1), Err(BadArguments)),
-            (WriteOp::CreateTtl { create: create("/t", "", 5), ttl: 1000 }, Err(Unimplemented)),
-            (WriteOp::CreateTtl { create: create("/t", "", 0), ttl: 1 }, Err(BadArguments)),
-            (WriteOp::CreateTtl { create: create("/t", "", 4), ttl: 1 }, Err(BadArguments)),
+            (Request::CreateTtl { create: create("/t", "", 5), ttl: 1000 }, Err(Unimplemented)),
+            (Request::CreateTtl { create: create("/t", "", 0), ttl: 1 }, Err(BadArguments)),
+            (Request::CreateTtl { create: create("/t", "", 4), ttl: 1 }, Err(BadArguments)),
             (with_acl("/n", vec![]), Err(InvalidAcl)),
             (with_acl("/no/x", vec![]), Err(InvalidAcl)),
             (with_acl("/n", vec![entry(31, "auth", "")]), Err(InvalidAcl)),
             (flags("/e", 1), Ok("/e")),
             (plain("/e/x"), Err(NoChildrenForEphemerals)),
             (with_acl("/e/x", vec![]), Err(InvalidAcl)),
-            (WriteOp::Create2(create("/s-", "", 3)), Ok("/s-0000000005")),
+            (Request::Create2(create("/s-", "", 3)), Ok("/s-0000000005")),
             (flags("/zookeeper/x-", 2), Ok("/zookeeper/x-0000000000")),
             (plain("/zookeeper/quota/a"), Ok("/zookeeper/quota/a")),
         ],
@@ -74,7 +74,7 @@ fn creates() {
     agree(
         &mut asker,
         vec![
-            (WriteOp::CreateTtl { create: create("/t", "", 0), ttl: -1 }, Err(Unimplemented)),
+            (Request::CreateTtl { create: create("/t", "", 0), ttl: -1 }, Err(Unimplemented)),
             (plain("/zookeeper/quota/a/zookeeper_limits"), Err(Unimplemented)),
             (plain("/zookeeper/quota/a/zookeeper_stats"), Err(Unimplemented)),
         ],
@@ -127,7 +127,10 @@ fn deletes_and_sets() {
             (check("/a", 99), Err(BadVersion)),
             (check("/zz", -1), Err(NoNode)),
             (check("zz", -1), Err(BadArguments)),
-            (WriteOp::Reconfig, Err(ReconfigDisabled)),
+            (
+                Request::Reconfig { joining: None, leaving: None, members: None, config_id: -1 },
+                Err(ReconfigDisabled),
+            ),
             // The parent is asked before the child is looked for.
             (
                 with_acl("/dig", vec![entry(1, "world", "anyone"), entry(31, "digest", "me:secret")]),
@@ -174,7 +177,7 @@ fn stats() {
     asker.write(plain("/a"));
     assert_eq!(asker.stat("/"), Stat { cversion: 0, num_children: 2, pzxid: 2, ..root });
     asker.write(plain("/a/b"));
-    asker.write(WriteOp::Create(create("/a/e", "data", 1)));
+    asker.write(Request::Create(create("/a/e", "data", 1)));
     asker.write(delete("/a/b", -1));
     asker.write(set("/a", "changed", -1));
     asker.write(set_acl("/a", Acl::open(), -1));
@@ -219,7 +222,7 @@ fn counts() {
         (counts.znodes, counts.ephemerals, counts.data_bytes)
     };
     assert_eq!(counts(&asker), (5, 0, 44), "as ZooKeeper counts itself when it is new");
-    asker.write(WriteOp::Create(create("/é", "1234", 1)));
+    asker.write(Request::Create(create("/é", "1234", 1)));
     assert_eq!(counts(&asker), (6, 1, 44 + 2 + 4));
     asker.write(set("/é", "12345678", -1));
     assert_eq!(counts(&asker), (6, 1, 44 + 2 + 8));
@@ -275,8 +278,8 @@ fn reads() {
     asker.write(with_acl("/nr", vec![entry(2, "world", "anyone")]));
     asker.write(with_acl("/adm", vec![entry(16, "world", "anyone"), entry(1, "digest", "u:p")]));
     asker.write(with_acl("/dig", vec![entry(1, "world", "anyone"), entry(31, "digest", "a:b")]));
-    asker.write(WriteOp::Create(Create { data: None, ..create("/null", "", 0) }));
-    asker.write(WriteOp::Create(create("/e", "", 1)));
+    asker.write(Request::Create(Create { data: None, ..create("/null", "", 0) }));
+    asker.write(Request::Create(create("/e", "", 1)));
     let Asker { state, ids, .. } = &asker;
     let acl = |path: &str| match state.acl(ids, path) {
         Ok(Reply::Acl { acl, .. }) => {

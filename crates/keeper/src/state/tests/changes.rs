@@ -42,7 +42,7 @@ fn multis_and_closing_sessions_report_their_changes() {
         (Created, "/a"),
         (ChildrenChanged, "/"),
     ];
-    assert_eq!(of(&asker.write(WriteOp::Multi(ops))), expected);
+    assert_eq!(of(&asker.write(Request::Multi(ops))), expected);
     // ZooKeeper's order is that of a hash set; ours is that of the paths.
     let expected = [
         (Deleted, "/a"),

@@ -3,8 +3,8 @@
 use super::*;
 use crate::state::Search;
 
-fn container(path: &str, flags: i32) -> WriteOp {
-    WriteOp::CreateContainer(create(path, "", flags))
+fn container(path: &str, flags: i32) -> Request {
+    Request::CreateContainer(create(path, "", flags))
 }
 
 #[test]
@@ -18,12 +18,12 @@ fn a_container_is_due_after_its_last_child_is_deleted() {
         assert_eq!(stat.ephemeral_owner, 0, "clients do not see that it is one");
     }
     // A plain create makes none, whatever its flags say.
-    asker.write(WriteOp::Create(create("/no", "", 4)));
+    asker.write(Request::Create(create("/no", "", 4)));
     asker.write(plain("/no/x"));
     asker.write(delete("/no/x", -1));
     assert_eq!(empty_containers(&asker.state), ["/c", "/mine", "/plain"]);
     assert_eq!(search(&asker), Search::Ended, "none has had a child");
-    asker.write(WriteOp::Create(create("/mine/x", "", 1)));
+    asker.write(Request::Create(create("/mine/x", "", 1)));
     assert_eq!(empty_containers(&asker.state), ["/c", "/plain"]);
     assert_eq!(asker.state.delete_container("/mine", 0), None, "it has a child");
     asker.state.close_session(SESSION, 0);

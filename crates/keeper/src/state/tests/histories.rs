@@ -99,7 +99,7 @@ fn ephemerals(state: &State, session: i64) -> usize {
 fn a_damaged_image_is_refused() {
     let mut asker = Asker::new();
     asker.write(plain("/a"));
-    asker.write(WriteOp::Create(create("/a/b", "data", 1)));
+    asker.write(Request::Create(create("/a/b", "data", 1)));
     let bytes = written(&asker.state.image());
     for len in 0..bytes.len() {
         assert!(State::read_from(&bytes[..len]).is_err(), "the first {len} bytes are no image");
@@ -150,7 +150,7 @@ fn contradicting_transactions_are_not_replayed() {
         error(&mut asker, &close),
         r#"cannot apply transaction 0x3 to "/b": the znode does not exist"#
     );
-    asker.write(WriteOp::Create(create("/e", "", 1)));
+    asker.write(Request::Create(create("/e", "", 1)));
     let (path, acl) = ("/e/x".to_owned(), Acl::open().into());
     let below = Edit::Create { path, data: None, acl, kind: NodeKind::Persistent, parent_cversion: 1 };
     let below = Txn { zxid: 4, body: TxnBody::Edits(vec![below]), ..again };

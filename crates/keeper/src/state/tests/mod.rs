@@ -11,8 +11,8 @@ mod steps;
 
 use bytes::Bytes;
 
-use super::{Caller, State, WriteOp, Written};
-use crate::wire::{Acl, Code, Create, Id, Perms, Reply, Stat};
+use super::{Caller, State, Written};
+use crate::wire::{Acl, Code, Create, Id, Perms, Reply, Request, Stat};
 
 /// The session that most tests have; its opening is zxid 1.
 const SESSION: i64 = 0x100;
@@ -33,7 +33,7 @@ impl Asker {
     }
 
     /// Each write is made 10 ms after the one before.
-    fn write(&mut self, op: WriteOp) -> Written {
+    fn write(&mut self, op: Request) -> Written {
         self.time_ms += 10;
         let caller = Caller { session: self.session, ids: &self.ids, cxid: 5, time_ms: self.time_ms };
         let written = self.state.write(&caller, op);
@@ -41,7 +41,7 @@ impl Asker {
         written
     }
 
-    fn result(&mut self, op: WriteOp) -> Result<Reply, Code> {
+    fn result(&mut self, op: Request) -> Result<Reply, Code> {
         self.write(op).result
     }
 
@@ -66,26 +66,26 @@ fn create(path: &str, data: &'static str, flags: i32) -> Create {
     Create { path: path.to_owned(), data: Some(Bytes::from(data)), acl: Acl::open(), flags }
 }
 
-fn with_acl(path: &str, acl: Vec<Acl>) -> WriteOp {
-    WriteOp::Create(Create { acl, ..create(path, "", 0) })
+fn with_acl(path: &str, acl: Vec<Acl>) -> Request {
+    Request::Create(Create { acl, ..create(path, "", 0) })
 }
 
-fn plain(path: &str) -> WriteOp {
-    WriteOp::Create(create(path, "", 0))
+fn plain(path: &str) -> Request {
+    Request::Create(create(path, "", 0))
 }
 
-fn delete(path: &str, version: i32) -> WriteOp {
-    WriteOp::Delete { path: path.to_owned(), version }
+fn delete(path: &str, version: i32) -> Request {
+    Request::Delete { path: path.to_owned(), version }
 }
 
-fn set(path: &str, data: &'static str, version: i32) -> WriteOp {
-    WriteOp::SetData { path: path.to_owned(), data: Some(Bytes::from(data)), version }
+fn set(path: &str, data: &'static str, version: i32) -> Request {
+    Request::SetData { path: path.to_owned(), data: Some(Bytes::from(data)), version }
 }
 
-fn set_acl(path: &str, acl: Vec<Acl>, version: i32) -> WriteOp {
-    WriteOp::SetAcl { path: path.to_owned(), acl, version }
+fn set_acl(path: &str, acl: Vec<Acl>, version: i32) -> Request {
+    Request::SetAcl { path: path.to_owned(), acl, version }
 }
 
-fn check(path: &str, version: i32) -> WriteOp {
-    WriteOp::Check { path: path.to_owned(), version }
+fn check(path: &str, version: i32) -> Request {
+    Request::Check { path: path.to_owned(), version }
 }

@@ -161,17 +161,17 @@ impl Model {
         matches(self.allowed(by, path, Perms::READ)?.stat.version, version)
     }
 
-    fn write(&mut self, by: &By, op: WriteOp) -> Result<Reply, Code> {
-        let is_container = matches!(op, WriteOp::CreateContainer(_));
+    fn write(&mut self, by: &By, op: Request) -> Result<Reply, Code> {
+        let is_container = matches!(op, Request::CreateContainer(_));
         match op {
-            WriteOp::Create(create) => self.create(by, create, false).map(Reply::Path),
-            WriteOp::Create2(create) | WriteOp::CreateContainer(create) => {
+            Request::Create(create) => self.create(by, create, false).map(Reply::Path),
+            Request::Create2(create) | Request::CreateContainer(create) => {
                 let path = self.create(by, create, is_container)?;
                 Ok(Reply::PathStat { stat: self.stat(&path), path })
             }
-            WriteOp::Delete { path, version } => self.delete(by, &path, version).map(|()| Reply::Empty),
-            WriteOp::SetData { path, data, version } => self.set(by, &path, data, version).map(Reply::Stat),
-            WriteOp::SetAcl { path, acl: given, version } => {
+            Request::Delete { path, version } => self.delete(by, &path, version).map(|()| Reply::Empty),
+            Request::SetData { path, data, version } => self.set(by, &path, data, version).map(Reply::Stat),
+            Request::SetAcl { path, acl: given, version } => {
                 self.valid(by, &path)?;
                 let acl = acl(by, given)?;
                 matches(self.allowed(by, &path, Perms::ADMIN)?.stat.aversion, version)?;
@@ -181,8 +181,8 @@ impl Model {
                 znode.stat.aversion += 1;
                 Ok(Reply::Stat(self.stat(path)))
             }
-            WriteOp::Check { path, version } => self.check(by, &path, version).map(|()| Reply::Empty),
-            WriteOp::Multi(ops) => Ok(Reply::Multi(self.multi(by, ops))),
+            Request::Check { path, version } => self.check(by, &path, version).map(|()| Reply::Empty),
+            Request::Multi(ops) => Ok(Reply::Multi(self.multi(by, ops))),
             other => panic!("the histories have no {other:?}"),
         }
     }

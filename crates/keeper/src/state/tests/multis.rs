@@ -35,7 +35,7 @@ fn each_operation_sees_the_earlier_ones() {
         make("/m", 2),
         make("/m", 1),
     ];
-    let Ok(Reply::Multi(results)) = asker.result(WriteOp::Multi(ops)) else { panic!("a multi is answered") };
+    let Ok(Reply::Multi(results)) = asker.result(Request::Multi(ops)) else { panic!("a multi is answered") };
     let created = |path: &str| MultiResult::Create { path: path.to_owned() };
     let set = Stat {
         czxid: 2,
@@ -60,7 +60,7 @@ fn each_operation_sees_the_earlier_ones() {
     assert_eq!(asker.state.last_zxid(), 2, "all of them are one transaction");
     let root = asker.stat("/");
     assert_eq!((root.cversion, root.pzxid, root.num_children), (2 * 4 - 4, 2, 4));
-    assert_eq!(asker.result(WriteOp::Multi(vec![])), Ok(Reply::Multi(vec![])));
+    assert_eq!(asker.result(Request::Multi(vec![])), Ok(Reply::Multi(vec![])));
     assert_eq!(asker.state.last_zxid(), 3);
 }
 
@@ -92,7 +92,7 @@ fn a_refused_operation_undoes_the_multi() {
         let mut refused = asker.state.clone();
         let caller = Caller { session: SESSION, ids: &[], cxid: 0, time_ms: 0 };
         refused.refuse(&caller, Code::SystemError);
-        let written = asker.write(WriteOp::Multi(ops.clone()));
+        let written = asker.write(Request::Multi(ops.clone()));
         let expected = expected.into_iter().map(|code| MultiResult::Error(code.number())).collect();
         assert_eq!(written.result, Result::Ok(Reply::Multi(expected)), "{ops:?}");
         assert_eq!(written.changes, []);
@@ -100,7 +100,7 @@ fn a_refused_operation_undoes_the_multi() {
     }
     // The counter is where it was.
     assert_eq!(
-        asker.result(WriteOp::Create(create("/n-", "", 2))),
+        asker.result(Request::Create(create("/n-", "", 2))),
         Result::Ok(Reply::Path("/n-0000000002".to_owned()))
     );
 }
@@ -113,7 +113,7 @@ fn the_acls_of_a_multi_are_limited_together() {
     let mine =
         |path: &str| MultiOp::Create(Create { acl: vec![entry(31, "auth", "")], ..create(path, "", 2) });
     let answered =
-        |asker: &mut Asker, count: usize| match asker.result(WriteOp::Multi(vec![mine("/n"); count])) {
+        |asker: &mut Asker, count: usize| match asker.result(Request::Multi(vec![mine("/n"); count])) {
             Ok(Reply::Multi(results)) => results,
             other => panic!("{other:?}"),
         };

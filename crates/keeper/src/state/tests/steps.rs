@@ -13,7 +13,7 @@ pub(super) enum Step {
     Write {
         session: i64,
         authenticated: bool,
-        op: WriteOp,
+        op: Request,
     },
     Open(i64),
     Close(i64),
@@ -92,17 +92,17 @@ fn make() -> impl Strategy<Value = Create> {
     (path(), data(), acl(), flags).prop_map(|(path, data, acl, flags)| Create { path, data, acl, flags })
 }
 
-fn write() -> impl Strategy<Value = WriteOp> {
+fn write() -> impl Strategy<Value = Request> {
     prop_oneof![
-        4 => make().prop_map(WriteOp::Create),
-        4 => make().prop_map(WriteOp::Create2),
-        3 => make().prop_map(WriteOp::CreateContainer),
-        4 => (path(), version()).prop_map(|(path, version)| WriteOp::Delete { path, version }),
+        4 => make().prop_map(Request::Create),
+        4 => make().prop_map(Request::Create2),
+        3 => make().prop_map(Request::CreateContainer),
+        4 => (path(), version()).prop_map(|(path, version)| Request::Delete { path, version }),
         3 => (path(), data(), version())
-            .prop_map(|(path, data, version)| WriteOp::SetData { path, data, version }),
-        1 => (path(), acl(), version()).prop_map(|(path, acl, version)| WriteOp::SetAcl { path, acl, version }),
-        1 => (path(), version()).prop_map(|(path, version)| WriteOp::Check { path, version }),
-        4 => vec(multi_op(), 0..6).prop_map(WriteOp::Multi),
+            .prop_map(|(path, data, version)| Request::SetData { path, data, version }),
+        1 => (path(), acl(), version()).prop_map(|(path, acl, version)| Request::SetAcl { path, acl, version }),
+        1 => (path(), version()).prop_map(|(path, version)| Request::Check { path, version }),
+        4 => vec(multi_op(), 0..6).prop_map(Request::Multi),
     ]
 }
 

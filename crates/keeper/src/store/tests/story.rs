@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::state::{Caller, State, Txn, WriteOp};
-use crate::wire::{Acl, Create, Id, MultiOp};
+use crate::state::{Caller, State, Txn};
+use crate::wire::{Acl, Create, Id, MultiOp, Request};
 
 const EPHEMERAL_SEQUENTIAL: i32 = 3;
 
@@ -40,23 +40,23 @@ impl Story {
             let written = match at % 9 {
                 0 => state.create_session(session, 4000, [at as u8; 16], time_ms),
                 8 => state.close_session(session, time_ms),
-                1 => state.write(&caller, WriteOp::Create(create(&format!("/n-{at}"), 0))),
-                2 | 5 => state.write(&caller, WriteOp::Create(create("/e-", EPHEMERAL_SEQUENTIAL))),
-                3 => state.write(&caller, WriteOp::Delete { path: "/none".to_owned(), version: -1 }),
+                1 => state.write(&caller, Request::Create(create(&format!("/n-{at}"), 0))),
+                2 | 5 => state.write(&caller, Request::Create(create("/e-", EPHEMERAL_SEQUENTIAL))),
+                3 => state.write(&caller, Request::Delete { path: "/none".to_owned(), version: -1 }),
                 4 => {
                     let path = format!("/n-{}", at - 3);
-                    state.write(&caller, WriteOp::SetData { path, data, version: 0 })
+                    state.write(&caller, Request::SetData { path, data, version: 0 })
                 }
                 6 => {
                     let ops = vec![
                         MultiOp::Create(create(&format!("/m-{at}"), 0)),
                         MultiOp::Delete { path: format!("/n-{}", at - 5), version: -1 },
                     ];
-                    state.write(&caller, WriteOp::Multi(ops))
+                    state.write(&caller, Request::Multi(ops))
                 }
                 _ => {
                     let path = format!("/m-{}", at - 1);
-                    state.write(&caller, WriteOp::SetData { path, data, version: -1 })
+                    state.write(&caller, Request::SetData { path, data, version: -1 })
                 }
             };
             assert_eq!(written.txn.zxid, at as i64 + 1);
