@@ -126,7 +126,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     let is_silent = answers[own].srvr.is_err();
     if is_silent || question.is_some() {
         // What the others are told to run was run here.
-        standing.problems.retain(|problem| !problem.starts_with(&format!("{me} ")));
+        standing.omit_problems_of(me);
     }
     if is_silent && is_started {
         let why = "/var/log/zookeeper/zookeeper.log";

@@ -4,7 +4,7 @@ use std::io;
 
 use client::CallError;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::runner::TOO_MANY_READS;
+use proto::message::{ErrorCause, TOO_MANY_READS, TOO_MANY_READS_SHOWN};
 
 use crate::exit::Exit;
 use crate::own_unit::start_advice;
@@ -52,8 +52,7 @@ impl Failure {
 
     /// Returns true if no task has the requested ID.
     pub(super) fn is_unknown_task(&self) -> bool {
-        let is_missing = [" not found", " was purged"].iter().any(|words| self.message.contains(words));
-        self.exit == Exit::NotFound && self.message.starts_with("task ") && is_missing
+        self.exit == Exit::NotFound && ErrorCause::parse(&self.message) == Some(ErrorCause::UnknownTask)
     }
 
     /// Returns true if the reader of stdout has closed the pipe.
@@ -105,7 +104,7 @@ impl From<ApiError> for Failure {
 
 /// Replaces the text that nodes match on, and therefore cannot change, with the wording for users.
 pub(super) fn reworded(message: &str) -> String {
-    message.replace(TOO_MANY_READS, "too many concurrent reads of task output: retry later")
+    message.replace(TOO_MANY_READS, TOO_MANY_READS_SHOWN)
 }
 
 /// Converts an error of writing to stdout. Other I/O errors must not be converted in this way, because the message speaks of

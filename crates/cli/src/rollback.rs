@@ -82,8 +82,7 @@ async fn resumed(client: &Client, within: Duration) -> Result<LeaderStatus, Fail
     loop {
         let status = client.status().await;
         let command = status.as_ref().ok().and_then(|status| status.command.as_ref());
-        let needs_acceptance =
-            command.is_some_and(|command| command.line.ends_with("cluster accept-rollback"));
+        let needs_acceptance = command.is_some_and(|command| quorum::Rollback::is_command(&command.line));
         unaccepted = if needs_acceptance { unaccepted + 1 } else { 0 };
         if unaccepted > UNACCEPTED_MAX {
             return Err(Failure::new(

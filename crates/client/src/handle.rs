@@ -238,8 +238,7 @@ impl Handle<'_> {
             match self.client.watch(vec![(self.id, revision)], left.min(POLL)).await {
                 Ok(views) => {
                     answered = Instant::now();
-                    let unknown =
-                        || ApiError::new(ApiErrorKind::NotFound, format!("task {} not found", self.id));
+                    let unknown = || proto::message::task_not_found(self.id);
                     let view = views.into_iter().find(|view| view.id == self.id).ok_or_else(unknown)?;
                     revision = view.revision;
                     news(&view);

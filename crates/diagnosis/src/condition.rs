@@ -1,5 +1,6 @@
 //! The condition of one node, as it describes itself: its activity besides running, and the remedy. Pure.
 
+use proto::message::{UPGRADE_HINT, rejoin_error};
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
 use text::{and, in_parentheses};
 
@@ -100,10 +101,8 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     }
     let service = name(&input.service);
     // "No session" is implied by joining again, and the servers' states say why.
-    let news =
-        own.trouble.as_deref().map(|trouble| trouble.strip_prefix("joining again: ").unwrap_or(trouble));
-    let news = news.filter(|trouble| !trouble.starts_with("no session with"));
-    let trouble = news.map(|trouble| format!(": {trouble}")).unwrap_or_default();
+    let error = own.trouble.as_deref().and_then(rejoin_error);
+    let trouble = error.map(|trouble| format!(": {trouble}")).unwrap_or_default();
     match &input.link {
         Link::Over { why, since, tries } => {
             if let Some((problem, remedy)) = own.barrier.as_deref().map(problem_and_remedy) {
@@ -178,7 +177,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         );
     }
     let trouble = own.trouble.as_ref().filter(|_| input.is_connected())?;
-    let (words, remedy) = match trouble.strip_suffix(": upgrade this node") {
+    let (words, remedy) = match trouble.strip_suffix(UPGRADE_HINT) {
         Some(words) => (words, Some("upgrade taskd".to_owned())),
         None => (trouble.as_str(), None),
     };

@@ -27,6 +27,7 @@
 //! | `failsafe` | the availability of failsafe mode, and nodes that are not admitted to the roster |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
+//! | `message` | the texts that nodes parse in each other's status |
 //! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
 
 pub mod health;
@@ -41,6 +42,7 @@ mod finding;
 mod leaderless;
 mod log_space;
 mod members;
+mod message;
 mod notes;
 mod phrases;
 mod problems;
@@ -52,6 +54,7 @@ mod summary;
 mod tests;
 
 pub use failsafe::failsafe_status;
-pub use members::{TWINS, adopt_members, merge_response};
+pub use members::{adopt_members, merge_response};
+pub use message::MemberNote;
 pub use remedy::is_plain;
 pub use summary::{complete, why_no_leader};

@@ -1,30 +1,19 @@
 //! The rows of the members, completed by the answers of other nodes.
 
-use proto::NodeId;
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
 use crate::input::StatusInput;
+use crate::message::{MemberNote, reported_by, sessionless_nodes};
 use crate::phrases::{about, apart, clock_of};
 
 /// Phase shown for a member that does not answer.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 
-/// Note in the list of members for a node that runs no tasks because of a problem on its machine.
-pub(crate) const UNFIT: &str = "not accepting tasks";
-
-/// The same note from a leader of an earlier release.
-const UNFIT_BEFORE: &str = "takes no tasks";
+/// The role of a leader whose lease has expired.
+const FORMER_LEADER: &str = "was leader";
 
 /// Name of the access rules of a node that lets everybody in.
 pub(crate) const OPEN: &str = "open";
-
-/// Note in the list of members for nodes that have the same id by mistake.
-pub const TWINS: &str = "has the same node ID as another member";
-
-/// Describes an absent node whose heartbeats still reach the leader. Other nodes recognize this sentence in the leader's status.
-pub(crate) fn sessionless(node: &NodeId) -> String {
-    format!("{node} is running but has no ZooKeeper session")
-}
 
 /// Records why failsafe mode is unavailable on a member. While this node takes part in promises, only a member that has the mode
 /// off counts, because other problems may concern only that member's own services.
@@ -37,11 +26,7 @@ fn merge_failsafe(input: &mut StatusInput, theirs: &ClusterStatus) {
     let problem = match &theirs.problem {
         _ if !theirs.enabled => ours.roster.contains(node).then(|| format!("it is off on {node}")),
         Some(_) if ours.active => None,
-        Some(problem) if problem.starts_with("this node") => {
-            Some(problem.replacen("this node", node.as_str(), 1))
-        }
-        Some(problem) => Some(format!("{problem} (reported by {node})")),
-        None => None,
+        problem => problem.as_deref().map(|problem| reported_by(node, problem)),
     };
     ours.problem = ours.problem.take().or(problem);
 }
@@ -128,9 +113,7 @@ pub fn merge_response(
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
     input.absent.clone_from(&theirs.absent);
-    // Only the leader receives heartbeats, and the status has no field for those of absent nodes.
-    let is_sessionless = |node: &&NodeId| theirs.findings.iter().any(|it| it.problem == sessionless(node));
-    input.sessionless = theirs.absent.iter().map(|it| &it.node).filter(is_sessionless).cloned().collect();
+    input.sessionless = sessionless_nodes(&theirs);
     stalls.components = std::mem::take(&mut input.stalls.components);
     input.stalls = stalls;
     if theirs.log.is_some() {
@@ -163,9 +146,9 @@ pub(crate) fn finish(input: &mut StatusInput) {
         // A member that does not answer may still lead.
         if member.role == "leader" && !serves && input.asked && member.phase != UNREACHABLE {
             let elected = kind == Some(ConditionKind::Recovering);
-            if elected { "elected" } else { "was leader" }.clone_into(&mut member.role);
+            if elected { "elected" } else { FORMER_LEADER }.clone_into(&mut member.role);
         }
-        let was = (member.role == "was leader").then(|| "lease expired".to_owned());
+        let was = (member.role == FORMER_LEADER).then(|| "lease expired".to_owned());
         let silent = (member.phase == UNREACHABLE).then(|| "not responding at its address".to_owned());
         let says = member
             .condition
@@ -174,9 +157,9 @@ pub(crate) fn finish(input: &mut StatusInput) {
         let says = says.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
         let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &service)));
         // The leader's row of the member may say so already.
-        let is_noted =
-            member.note.as_deref().is_some_and(|note| note.contains(UNFIT) || note.contains(UNFIT_BEFORE));
-        let unfit = member.fault.as_ref().filter(|_| !is_noted).map(|_| UNFIT.to_owned());
+        let is_noted = MemberNote::Unhealthy.is_on(member);
+        let unfit =
+            member.fault.as_ref().filter(|_| !is_noted).map(|_| MemberNote::Unhealthy.as_str().to_owned());
         let parts: Vec<_> =
             [member.note.take(), was, silent, says, clock, unfit].into_iter().flatten().collect();
         member.note = (!parts.is_empty()).then(|| parts.join("; "));

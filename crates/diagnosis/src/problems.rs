@@ -12,7 +12,8 @@ use text::and;
 use crate::condition::own_condition;
 use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
-use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE, sessionless};
+use crate::members::{OPEN, UNREACHABLE};
+use crate::message::{MemberNote, sessionless};
 use crate::phrases::{apart, clock_of, problem_and_remedy, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
@@ -275,7 +276,7 @@ fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(fault.since_ms)));
     let node = &member.node;
     Some(Finding::new(
-        format!("{node} is {UNFIT} (for {since}): it {}", fault.words),
+        format!("{node} is {} (for {since}): it {}", MemberNote::Unhealthy.as_str(), fault.words),
         format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy),
     ))
 }
@@ -336,7 +337,7 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
 fn twins(members: &[MemberStatus]) -> Option<Finding> {
     let mut ids: Vec<_> = members
         .iter()
-        .filter(|member| member.note.as_deref().is_some_and(|note| note.starts_with(TWINS)))
+        .filter(|member| MemberNote::DuplicateId.is_on(member))
         .map(|member| &member.node)
         .collect();
     ids.dedup();

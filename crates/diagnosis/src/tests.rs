@@ -19,12 +19,13 @@ use proto::status::{
 };
 use proto::{Epoch, NodeId};
 
+use crate::MemberNote;
 use crate::condition;
 use crate::input::{
     EndingFor, Excluded, Flapping, Holder, InLine, Link, Own, OwnTerm, Rollback, Service, StatusInput,
     TermState, Timing, VipProblem, Vips, WedgedFor, Work,
 };
-use crate::members::{self, TWINS, UNREACHABLE};
+use crate::members::{self, UNREACHABLE};
 use crate::remedy::Remedy;
 use crate::summary::diagnose;
 
@@ -241,7 +242,7 @@ fn rows() {
     input.serving = None;
     says(&mut input.members[0], ConditionKind::Suspended, "it has suspended its work", None);
     silent(&mut input.members[1]);
-    input.members[2].note = Some(TWINS.to_owned());
+    input.members[2].note = Some(MemberNote::DuplicateId.as_str().to_owned());
     members::finish(&mut input);
     let rows: Vec<_> = input
         .members

@@ -100,11 +100,8 @@ async fn denial(
             found => found?,
         };
     }
-    Ok(authorize::schedule(permit, &schedule.spec.task).err().map(|error| {
-        let message = error.message.trim_start_matches("permission denied: ");
-        let reason = message.split_once("; ").map_or(message, |(reason, _hint)| reason);
-        (reason.to_owned(), schedule.name.to_string())
-    }))
+    let denial = authorize::schedule(permit, &schedule.spec.task).err();
+    Ok(denial.map(|denial| (authorize::reason(&denial).to_owned(), schedule.name.to_string())))
 }
 
 #[cfg(test)]

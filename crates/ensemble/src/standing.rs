@@ -34,6 +34,11 @@ impl Standing {
     pub fn is_whole(&self) -> bool {
         self.leader.is_some() && self.problems.is_empty()
     }
+
+    /// Removes the problems whose subject is the member `host`.
+    pub fn omit_problems_of(&mut self, host: &str) {
+        self.problems.retain(|problem| !problem.starts_with(&format!("{host} ")));
+    }
 }
 
 /// Asks all members at the same time. Each may take `within` for each of two questions.

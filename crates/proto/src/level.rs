@@ -193,24 +193,25 @@ impl Levels {
     /// Describes the state of an upgrade and its next step. Returns none if all members run one release and the cluster is at its
     /// highest level.
     pub fn upgrade(&self) -> Option<String> {
-        let all: Vec<_> = self.members.iter().collect();
-        let newest = all.iter().max_by_key(|member| order(&member.release))?;
-        let older: Vec<_> =
-            all.iter().copied().filter(|member| is_older(&member.release, &newest.release)).collect();
-        let rises = self.highest() > self.cluster;
-        match (older.is_empty(), rises) {
-            (true, false) => None,
-            (true, true) => Some(format!(
-                "all nodes run {}: run {FINISH} to enable its new features; until then, nodes can be \
-                 downgraded to the previous release",
-                newest.release
-            )),
-            (false, rises) => {
-                let then = if rises { format!(", then run {FINISH}") } else { String::new() };
-                Some(format!("{}: upgrade {}{then}", releases(&all), names(nodes(&older))))
-            }
-        }
+        pending_upgrade(self).map(|(state, hint)| format!("{state}: {hint}"))
     }
+}
+
+/// Returns the two parts of [`Levels::upgrade`]: the state of the upgrade, and its next step.
+pub fn pending_upgrade(levels: &Levels) -> Option<(String, String)> {
+    let all: Vec<_> = levels.members.iter().collect();
+    let newest = &all.iter().max_by_key(|member| order(&member.release))?.release;
+    let older: Vec<_> = all.iter().copied().filter(|member| is_older(&member.release, newest)).collect();
+    let rises = levels.highest() > levels.cluster;
+    if older.is_empty() {
+        let hint = format!(
+            "run {FINISH} to enable its new features; until then, nodes can be downgraded to the previous \
+             release"
+        );
+        return rises.then(|| (format!("all nodes run {newest}"), hint));
+    }
+    let then = if rises { format!(", then run {FINISH}") } else { String::new() };
+    Some((releases(&all), format!("upgrade {}{then}", names(nodes(&older)))))
 }
 
 /// Lists members by release, newest first: "n1 and n2 run 0.2.0, n3 runs 0.1.0".

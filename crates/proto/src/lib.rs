@@ -28,6 +28,7 @@ pub mod ids;
 pub mod job;
 pub mod leader;
 pub mod level;
+pub mod message;
 pub mod notify;
 pub mod operate;
 pub mod permit;

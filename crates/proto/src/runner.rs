@@ -8,10 +8,6 @@ use crate::progress::Checkpoint;
 use crate::task::{AttemptEnd, Leftovers, TaskSpec, Usage};
 use crate::{AttemptId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 
-/// Text of the [`Refusal::Failed`] with which a runner of any release rejects a read of output while it is overloaded. Other nodes
-/// match this text, so it must not change.
-pub const TOO_MANY_READS: &str = "too many reads of output at a time: ask again";
-
 /// RPC service of every node's runner. The leader proves its authority with a token, so that a runner can refuse the calls of a
 /// former leader.
 #[tarpc::service]

@@ -26,6 +26,7 @@ pub use self::rules::{Condition, Dependency, Limit, Rules};
 pub use self::runs::check_run_options;
 pub use self::usage::Usage;
 use crate::history::Steps;
+use crate::message::{EXIT, SIGNAL};
 use crate::operate::Said;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
@@ -349,8 +350,8 @@ impl AttemptEnd {
 impl fmt::Display for AttemptEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Exited { code } => write!(f, "exit {code}"),
-            Self::Signaled { signal } => write!(f, "signal {signal}"),
+            Self::Exited { code } => write!(f, "{EXIT}{code}"),
+            Self::Signaled { signal } => write!(f, "{SIGNAL}{signal}"),
             Self::TimedOut => f.write_str("timed out"),
             Self::NoProgress { after_ms } => {
                 write!(f, "timed out: no progress reported for {:?}", Duration::from_millis(*after_ms))

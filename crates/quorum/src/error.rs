@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use coord::{CallError, CallFailure, ConnectError, Server, WriteError};
+use proto::message::UPGRADE_HINT;
 use proto::{ClusterId, NodeId};
 
 /// Reason why no ZooKeeper session could be opened at the start.
@@ -138,7 +139,7 @@ pub enum JoinError {
     /// The cluster uses features that this release does not know.
     #[error(
         "{path} is at feature level {found}, but this release of taskd ({}) supports only up to level \
-         {}: upgrade this node",
+         {}{UPGRADE_HINT}",
         env!("CARGO_PKG_VERSION"), crate::record::FEATURE_LEVEL
     )]
     Level {

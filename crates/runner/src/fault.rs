@@ -28,10 +28,8 @@ use proto::task::{AttemptEnd, ResourceLimits};
 use serde::{Deserialize, Serialize};
 
 use crate::attempt::shortened;
+use crate::loss::Loss;
 use crate::users;
-
-/// Beginning of the reason for an attempt that was lost ([`AttemptEnd::Lost`]) because of a fault of its node.
-pub(crate) const NODE_PREFIX: &str = "its node ";
 
 /// The side that is responsible for a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,20 +116,15 @@ impl Fault {
 
     /// Returns the node's fault that a recorded outcome describes; none if the outcome describes none.
     pub(crate) fn recorded(outcome: &Outcome) -> Option<Self> {
-        match &outcome.end {
-            AttemptEnd::Lost { reason } if outcome.node_failed => {
-                let words = reason.strip_prefix(NODE_PREFIX)?.to_owned();
-                Some(Self { owner: Owner::Node, words, errno: 0 })
-            }
-            _ => None,
-        }
+        let Loss::NodeFault(message) = Loss::of(&outcome.end)? else { return None };
+        outcome.node_failed.then(|| Self { owner: Owner::Node, words: message.to_owned(), errno: 0 })
     }
 
     /// Returns the end to report for an attempt that this fault prevented from running.
     pub(crate) fn end(&self) -> AttemptEnd {
         match self.owner {
             Owner::Task => AttemptEnd::Failed { message: self.words.clone() },
-            Owner::Node => AttemptEnd::Lost { reason: shortened(format!("{NODE_PREFIX}{}", self.words)) },
+            Owner::Node => AttemptEnd::Lost { reason: shortened(Loss::NodeFault(&self.words).to_string()) },
         }
     }
 

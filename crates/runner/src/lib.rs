@@ -66,6 +66,7 @@ mod ledger;
 mod leftovers;
 mod limits;
 mod link;
+mod loss;
 mod machine;
 mod metrics;
 mod options;

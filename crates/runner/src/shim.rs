@@ -68,9 +68,6 @@ use crate::proc;
 /// Time between the last SIGKILL and an attempt's deadline, so that all processes are really gone by the deadline.
 pub(crate) const KILL_ALLOWANCE: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The reason that a shim records when it terminates an attempt at its deadline.
-pub(crate) const FENCE_EXPIRED: &str = "no leader renewed the node's permission to run attempts in time";
-
 /// Number of the first descriptor after standard input, output and error.
 const STANDARD: i32 = 3;
 

@@ -196,6 +196,14 @@ fn owns(permit: &Permit, spec: &TaskSpec) -> bool {
     spec.owner.as_deref() == Some(&permit.who)
 }
 
+const DENIED: &str = "permission denied: ";
+
 fn deny(permit: &Permit, reason: &str) -> Result<(), ApiError> {
-    Err(ApiError::forbidden(format!("permission denied: {} {reason}", permit.who)))
+    Err(ApiError::forbidden(format!("{DENIED}{} {reason}", permit.who)))
+}
+
+/// Returns the reason in an error of this module, without its prefix and its hint.
+pub fn reason(denial: &ApiError) -> &str {
+    let message = denial.message.trim_start_matches(DENIED);
+    message.split_once("; ").map_or(message, |(reason, _hint)| reason)
 }

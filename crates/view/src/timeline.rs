@@ -48,6 +48,9 @@ pub struct Event {
     /// Node that received the user's request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<NodeId>,
+    /// The state that the task entered, if the event is a recorded transition.
+    #[serde(skip)]
+    state: Option<TaskState>,
 }
 
 /// Type of a timeline event.
@@ -123,7 +126,8 @@ impl Timeline {
                 _ => ended(step.at_ms) * 10 + 7,
             };
             let detail = (what == What::Ended).then(|| format!("{}; requeued later", step.state));
-            add((step.at_ms, phase), Event { until_ms: step.until_ms, detail, ..event(step.at_ms, what) });
+            let (until_ms, state) = (step.until_ms, Some(step.state));
+            add((step.at_ms, phase), Event { until_ms, state, detail, ..event(step.at_ms, what) });
         }
         if let Some(at_ms) = task.run_started_ms {
             add((at_ms, 8), event(at_ms, What::Started));
@@ -156,7 +160,8 @@ impl Timeline {
                 None => task.state.to_string(),
             };
             let detail = detail + &task.acknowledged.as_deref().map(acknowledgment).unwrap_or_default();
-            add((at_ms, ended(at_ms) * 10 + 9), Event { detail: Some(detail), ..event(at_ms, What::Ended) });
+            let (state, detail) = (Some(task.state), Some(detail));
+            add((at_ms, ended(at_ms) * 10 + 9), Event { state, detail, ..event(at_ms, What::Ended) });
         }
         // The sort is stable, so events of one moment keep the order in which they were recorded.
         events.sort_by_key(|(place, _)| *place);
@@ -188,7 +193,7 @@ impl Timeline {
                 }
                 "cancel" => self
                     .nearest(entry, |event| event.what == What::CancelAsked)
-                    .or_else(|| self.nearest(entry, Event::is_cancellation)),
+                    .or_else(|| self.nearest(entry, |event| event.state == Some(TaskState::Cancelled))),
                 _ => None,
             };
             if let Some(event) = event.and_then(|index| self.timeline.get_mut(index))
@@ -209,13 +214,6 @@ impl Timeline {
     }
 }
 
-impl Event {
-    fn is_cancellation(&self) -> bool {
-        let cancelled = TaskState::Cancelled.as_str();
-        self.what == What::Ended && self.detail.as_ref().is_some_and(|detail| detail.starts_with(cancelled))
-    }
-}
-
 /// Describes the outcome of an attempt of a task. A worker's handler has no exit code.
 pub fn outcome(spec: &TaskSpec, end: &AttemptEnd) -> String {
     if spec.rules().worker && end.is_success() { "succeeded".to_owned() } else { end.to_string() }
@@ -233,6 +231,7 @@ const fn event(at_ms: u64, what: What) -> Event {
         at_ms,
         clock: "leader",
         what,
+        state: None,
         attempt: None,
         node: None,
         until_ms: None,

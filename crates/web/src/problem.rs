@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use client::net::Busy;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
-use proto::runner::TOO_MANY_READS;
+use proto::message::{ErrorCause, TOO_MANY_READS_SHOWN};
 use serde::Serialize;
 use tarpc::client::RpcError;
 
@@ -113,9 +113,9 @@ impl Problem {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Self {
-        // The RPC reports this overload as an internal error, because released clients retry only that kind.
-        if error.kind == ApiErrorKind::Internal && error.message.contains(TOO_MANY_READS) {
-            return Self::full("too many concurrent reads of task output: retry later");
+        let cause = ErrorCause::parse(&error.message);
+        if error.kind == ApiErrorKind::Internal && cause == Some(ErrorCause::TooManyReads) {
+            return Self::full(TOO_MANY_READS_SHOWN);
         }
         let (status, kind) = match error.kind {
             _ if error.is_forbidden() => (StatusCode::FORBIDDEN, "forbidden"),

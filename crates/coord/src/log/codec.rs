@@ -11,6 +11,7 @@
 //! noticed like any other hole. Unknown fields of a record are skipped.
 
 use bytes::Bytes;
+use proto::message::UPGRADE_HINT;
 use serde::Deserialize;
 
 /// First bytes of every segment.
@@ -52,7 +53,7 @@ pub(super) struct Record {
 pub(super) enum DecodeError {
     #[error("invalid segment header")]
     NotASegment,
-    #[error("format {0} is newer than this release supports: upgrade this node")]
+    #[error("format {0} is newer than this release supports{UPGRADE_HINT}")]
     Newer(u16),
     #[error("checksum mismatch")]
     Checksum,

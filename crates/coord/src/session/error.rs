@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use proto::message::NO_SESSION;
+
 use crate::{Ended, InvalidOptions, SessionId};
 
 /// Reason why a session could not be opened.
@@ -15,7 +17,7 @@ pub enum ConnectError {
     #[error("failed to start a thread for the ZooKeeper client")]
     Thread(#[source] io::Error),
     /// No server answered in time.
-    #[error("no session with ZooKeeper at {hosts} within {within:?}: {}", unreachable_remedy(*closes))]
+    #[error("{NO_SESSION} at {hosts} within {within:?}: {}", unreachable_remedy(*closes))]
     Unreachable {
         /// The ensemble's connect string.
         hosts: String,
@@ -63,7 +65,7 @@ pub enum ConnectError {
         margin: Duration,
     },
     /// Any other failure that the ZooKeeper client reports.
-    #[error("no session with ZooKeeper at {hosts}: {reason}")]
+    #[error("{NO_SESSION} at {hosts}: {reason}")]
     Other {
         /// The ensemble's connect string.
         hosts: String,

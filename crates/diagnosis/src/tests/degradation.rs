@@ -89,8 +89,8 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("this node is denied, and the leader rejects it", &input);
     let mut input = healthy();
     let mut twin = member("n3", 4);
-    twin.note = Some(TWINS.to_owned());
-    input.members[2].note = Some(TWINS.to_owned());
+    twin.note = Some(MemberNote::DuplicateId.as_str().to_owned());
+    input.members[2].note = Some(MemberNote::DuplicateId.as_str().to_owned());
     input.members.push(twin);
     row("two members share an id", &input);
     let failure = |error: &str| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::NodeId;
-use proto::level::{FIRST, Levels, MemberLevel, names};
+use proto::level::{FIRST, Levels, MemberLevel, names, pending_upgrade};
 use proto::status::{ClusterStatus, Health, MachineStatus, is_serving};
 
 use crate::report::{Finding, Report};
@@ -100,10 +100,7 @@ fn releases(status: &ClusterStatus) -> Report {
         level: member.level.unwrap_or(FIRST),
     });
     let levels = Levels { cluster: status.level.unwrap_or(FIRST), members: members.collect() };
-    let finding = levels.upgrade().filter(|_| status.level.is_some()).map(|unfinished| {
-        // The sentence has a colon before what to do.
-        let (problem, remedy) =
-            unfinished.split_once(": ").unwrap_or((&unfinished, "run taskd cluster finish-upgrade"));
+    let finding = pending_upgrade(&levels).filter(|_| status.level.is_some()).map(|(problem, remedy)| {
         Finding::warning(
             "upgrade-unfinished",
             format!("an upgrade has not been finished: {problem}"),

@@ -230,8 +230,7 @@ fn schedule(schedule: &mut ScheduleView, caller: Viewer<'_>) {
     }
     spec(&mut schedule.spec.task);
     for run in &mut schedule.runs {
-        run.detail =
-            run.detail.take().filter(|detail| detail.starts_with("exit ") || detail.starts_with("signal "));
+        run.detail = run.detail.take().filter(|detail| proto::message::is_exit_status(detail));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use diagnosis::TWINS;
+use diagnosis::MemberNote;
 use diagnosis::input::StatusInput;
 use dispatcher::RunnerSeen;
 use proto::operate::Operations;
@@ -45,7 +45,7 @@ pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
             slots: None,
             version: member.version.clone(),
             level: Some(member.level),
-            note: twins.then(|| TWINS.to_owned()),
+            note: twins.then(|| MemberNote::DuplicateId.as_str().to_owned()),
             condition: None,
             heard_ms: None,
             clock_off_ms: view.clock_off_ms.filter(|_| me),

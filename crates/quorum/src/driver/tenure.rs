@@ -93,7 +93,7 @@ impl Driver {
                 });
             }
             Err(error) => {
-                self.trouble = Some(format!("joining again: {error}"));
+                self.trouble = Some(format!("{}{error}", proto::message::REJOINING));
                 self.barrier = error.barrier();
                 self.is_replaced |= error.is_replaced();
                 self.feed_seen(generation, Seen::JoinFailed);

@@ -49,6 +49,11 @@ impl Rollback {
     /// The command that accepts the loss.
     pub const COMMAND: &str = "taskd cluster accept-rollback";
 
+    /// Returns true if `line` is [`Self::COMMAND`], with any name for the binary.
+    pub fn is_command(line: &str) -> bool {
+        line.ends_with(Self::COMMAND.trim_start_matches("taskd "))
+    }
+
     /// The words with which every description of a rollback begins.
     pub const PROBLEM: &str = "the cluster's state was rolled back";
 

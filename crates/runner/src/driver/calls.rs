@@ -311,7 +311,7 @@ impl Driver {
         let read = if bytes_max == 0 { Read::Paused } else { Read::Part };
         self.ledger.read(attempt, read, self.options.clock.wall().0);
         if self.reading >= READING_MAX {
-            let _ = reply.send(Err(Refusal::Failed(proto::runner::TOO_MANY_READS.to_owned())));
+            let _ = reply.send(Err(Refusal::Failed(proto::message::TOO_MANY_READS.to_owned())));
             return;
         }
         self.reading += 1;

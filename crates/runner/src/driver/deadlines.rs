@@ -8,7 +8,8 @@ use proto::task::AttemptEnd;
 use super::{Driver, LiveAttempt};
 use crate::attempt::{EndRequest, shortened};
 use crate::deadline::{Deadline, Permit};
-use crate::shim::{FENCE_EXPIRED, KILL_ALLOWANCE};
+use crate::loss::Loss;
+use crate::shim::KILL_ALLOWANCE;
 
 impl LiveAttempt {
     /// Returns the end of an attempt that has reached its deadline, with the reason why promises have not extended it.
@@ -22,8 +23,8 @@ impl LiveAttempt {
 
     /// Adds the last denial to `end` if the shim has terminated the attempt at its deadline before the daemon did.
     pub(super) fn explain(&self, end: &mut AttemptEnd) {
-        if matches!(end, AttemptEnd::Lost { reason } if reason == FENCE_EXPIRED) {
-            *end = self.lost_at_fence(FENCE_EXPIRED);
+        if Loss::of(end) == Some(Loss::FenceExpired) {
+            *end = self.lost_at_fence(&Loss::FenceExpired.to_string());
         }
     }
 }

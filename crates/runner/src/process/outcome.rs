@@ -15,7 +15,8 @@ use super::Shims;
 use super::supervision::{ShimEnd, kill_all};
 use crate::attempt::{EndRequest, Ended, NodeProblem, plain_outcome};
 use crate::blocking::blocking;
-use crate::fault::{Fault, NODE_PREFIX, Owner};
+use crate::fault::{Fault, Owner};
+use crate::loss::Loss;
 use crate::shim::wire::{LastWords, OUTPUT_LOST};
 use crate::shim::{capture, tail};
 use crate::store::{self, Store};
@@ -103,8 +104,8 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
         }
         // Only a panic leads here.
         Err(error) => {
-            let end =
-                AttemptEnd::Lost { reason: format!("{NODE_PREFIX}could not record the outcome: {error}") };
+            let reason = Loss::NodeFault(&format!("could not record the outcome: {error}")).to_string();
+            let end = AttemptEnd::Lost { reason };
             Outcome { node_failed: true, ..plain_outcome(attempt, end, Some(now_ms), now_ms) }
         }
     }
@@ -140,7 +141,7 @@ impl ShimEnd {
 /// had written its state, so that the task's program may have started.
 fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: bool) -> (AttemptEnd, bool) {
     let of_node = |what: &str, status: String| {
-        let reason = format!("{NODE_PREFIX}{what} ({status})");
+        let reason = Loss::NodeFault(&format!("{what} ({status})")).to_string();
         (AttemptEnd::Lost { reason }, true)
     };
     match (request, status) {

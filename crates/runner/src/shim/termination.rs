@@ -5,8 +5,9 @@ use std::time::Duration;
 use clock::Instant;
 use proto::task::AttemptEnd;
 
+use super::KILL_ALLOWANCE;
 use super::wire::Order;
-use super::{FENCE_EXPIRED, KILL_ALLOWANCE};
+use crate::loss::Loss;
 use crate::suspend::{WAKE_INTERVAL, suspended};
 
 /// Time that processes may continue to run after the task's main process has exited. Long enough for a compressor or a logger to
@@ -149,7 +150,7 @@ impl Termination {
     pub(super) fn step(&mut self, now: Instant) -> Step {
         if self.ending.is_none() {
             if now >= self.fence_term() {
-                let reason = FENCE_EXPIRED.to_owned();
+                let reason = Loss::FenceExpired.to_string();
                 // A late extension does not prolong this grace period.
                 self.end(now, self.last_kill().since(now), AttemptEnd::Lost { reason });
             } else if self.timeout.is_some_and(|timeout| now >= timeout) {
@@ -355,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_suspend_delays_the_fence_and_the_progress_timeout_but_not_the_run_timeout() {
-        let lost = AttemptEnd::Lost { reason: FENCE_EXPIRED.to_owned() };
+        let lost = AttemptEnd::Lost { reason: Loss::FenceExpired.to_string() };
         let rows = [
             (None, None, 87_500, lost),
             (None, Some(Duration::from_secs(5)), 65_000, AttemptEnd::NoProgress { after_ms: 5_000 }),

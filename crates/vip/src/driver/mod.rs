@@ -33,6 +33,7 @@ use uuid::Uuid;
 use crate::checks::{Checks, Fitnesses, Links};
 use crate::guard::{self, Guard};
 use crate::handle::{Handle, QUEUE_MAX, Request};
+use crate::holder::Note;
 use crate::holder::{Event as HolderEvent, Tickets};
 use crate::hooks::{self, HookRunner};
 use crate::local_db::LocalDb;
@@ -441,7 +442,7 @@ impl Driver {
 
     /// Adds a message to the node's recent events and the log.
     fn note(&mut self, service: Option<&ServiceName>, what: String) {
-        let is_loss = what == crate::holder::LAPSED || what.starts_with(crate::holder::FAILSAFE_DENIED);
+        let is_loss = matches!(Note::parse(&what), Some(Note::Lapsed | Note::Denied(_)));
         match service {
             Some(service) if is_loss => tracing::warn!(%service, "{what}"),
             Some(service) => tracing::info!(%service, "{what}"),

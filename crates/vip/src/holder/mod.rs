@@ -10,6 +10,7 @@
 
 mod core;
 mod ledger;
+mod note;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timing;
@@ -27,32 +28,13 @@ use uuid::Uuid;
 
 pub(crate) use self::core::{Core, Settings};
 pub(crate) use self::ledger::{ServiceLedger, can_be_promised};
+pub(crate) use self::note::{FAILSAFE_HOLDING, FAILSAFE_PROMISED, Note, SUPERSEDED};
 
 use crate::net::Foreign;
 use crate::store::Term;
 
 /// The interval between requests for promises. Several requests may fail before a promise expires.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The note of a holder whose authority is a promise. Reports have no field for failsafe mode, so status pages match on the notes.
-pub(crate) const FAILSAFE_HOLDING: &str = "holding the service in failsafe mode: the lease is not being renewed, but all nodes have promised not to take it";
-
-/// The beginning of the note of a dormant tenure. The reason follows.
-pub(crate) const FAILSAFE_DENIED: &str = "cannot keep the addresses in failsafe mode: ";
-
-/// The note of a holder that removes its addresses because it has neither a lease nor a promise.
-pub(crate) const LAPSED: &str =
-    "the lease was not renewed in time; removing the addresses until it is renewed";
-
-/// The beginning of the event that ends a tenure without a release. The reason follows.
-pub(crate) const LOST: &str = "lost the service: ";
-
-/// The reason why a tenure ends when the holder learns of a later one.
-pub(crate) const SUPERSEDED: &str = "another node has acquired it since";
-
-/// The note of a node that would take a service, but has promised not to.
-pub(crate) const FAILSAFE_PROMISED: &str =
-    "waiting for a failsafe promise to expire before acquiring the service";
 
 /// Number of a session with the coordination service. Whatever the node knew under an earlier session no longer counts.
 pub(crate) type Session = u64;

@@ -9,7 +9,7 @@ use text::{and, seconds};
 
 use crate::config::Service;
 use crate::placement::priority::Ranking;
-use crate::placement::{Input, NO_ELIGIBLE_NODE, NOBODY, Obstacle, display_reason, obstacle};
+use crate::placement::{Input, NO_ELIGIBLE_NODE, Obstacle, Reason, obstacle};
 use crate::store::Term;
 use crate::view::{Documents, View};
 
@@ -68,12 +68,11 @@ impl<'a> StatusInput<'a> {
 
     /// Returns the leader's reason for choosing these nodes. None if the reason is out of date, because it says that no node can
     /// hold the service, but the first one does now.
-    pub(super) fn reason(&self) -> Option<String> {
+    pub(super) fn reason(&self) -> Option<Reason<'_>> {
         let assignment = self.documents.assignment.as_ref()?;
         let holder = self.documents.holder.as_ref().map(|holder| &holder.node);
-        let is_old =
-            holder.is_some() && holder == assignment.order.first() && assignment.why.starts_with(NOBODY);
-        (!is_old).then(|| display_reason(&assignment.why))
+        let is_held = holder.is_some() && holder == assignment.order.first();
+        Some(Reason::parse(&assignment.why)).filter(|reason| !is_held || matches!(reason, Reason::Other(_)))
     }
 
     pub(super) fn local(&self, node: &NodeId) -> Option<&'a LocalService> {
@@ -86,12 +85,15 @@ impl<'a> StatusInput<'a> {
         Some((node, self.local(node)?))
     }
 
+    fn obstacle(&self, node: &NodeId) -> Option<Obstacle> {
+        let View { config, drained, .. } = self.view;
+        let input = Input { config, nodes: self.reports, drained, standings: &BTreeMap::new() };
+        obstacle(&input, self.name, node)
+    }
+
     /// Returns why `node` cannot hold the service, as a clause that names the node; none if it can.
     fn unfit(&self, node: &NodeId) -> Option<String> {
-        let standings = BTreeMap::new();
-        let View { config, drained, .. } = self.view;
-        let input = Input { config, nodes: self.reports, drained, standings: &standings };
-        let obstacle = obstacle(&input, self.name, node)?;
+        let (obstacle, drained) = (self.obstacle(node)?, &self.view.drained);
         let words = || format!("{node} {}", obstacle.clause_for(self.config, node));
         Some(match obstacle {
             Obstacle::Absent => format!("{node} is down or does not manage virtual IPs"),
@@ -130,7 +132,7 @@ impl<'a> StatusInput<'a> {
         for node in self.reports.keys() {
             let Some(words) = self.unfit(node) else { continue };
             let own = self.local(node).and_then(|local| local.unfit.as_deref());
-            let Some(own) = own.filter(|own| words == on(&[node], own)) else {
+            let Some(own) = own.filter(|_| self.obstacle(node) == Some(Obstacle::Unfit)) else {
                 others.push(words);
                 continue;
             };
@@ -394,9 +396,7 @@ fn vacant(input: &StatusInput<'_>, config: &Service) -> Diagnosis {
     if let Some(first) = takers.first() {
         return Diagnosis::fine(ServiceState::Taking, succession(input, first, &takers[1..]));
     }
-    let reason = input.reason();
-    let refusal = reason.as_deref().and_then(|why| why.strip_prefix(NO_ELIGIBLE_NODE));
-    if let (Some(first), Some(why)) = (fit.first(), refusal) {
+    if let (Some(first), Some(Reason::NoEligibleNode(why))) = (fit.first(), input.reason()) {
         return Diagnosis::trouble(
             ServiceState::Down,
             format!("no holder, and the leader has not assigned one{why}"),

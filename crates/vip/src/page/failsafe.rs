@@ -4,9 +4,7 @@ use proto::NodeId;
 use proto::vip::{Backend, LocalPhase, ServiceState};
 
 use super::diagnosis::{Diagnosis, StatusInput, unknown};
-use crate::holder::{
-    FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED, can_be_promised,
-};
+use crate::holder::{Note, SUPERSEDED, can_be_promised};
 use crate::store::Term;
 use crate::view::View;
 
@@ -25,28 +23,29 @@ pub fn unprotected(view: &View) -> Option<String> {
 pub(super) fn holder<'a>(input: &StatusInput<'a>) -> Option<&'a NodeId> {
     let me = &input.view.node;
     let own = input.local(me)?;
-    (own.phase == LocalPhase::Held && own.note.as_deref() == Some(FAILSAFE_HOLDING)).then_some(me)
+    (own.phase == LocalPhase::Held && Note::parse(own.note.as_deref()?) == Some(Note::Holding)).then_some(me)
 }
 
 /// Returns true if the last documents name this node as the holder, but it has since learned of a later holder.
 pub(super) fn is_superseded(input: &StatusInput<'_>) -> bool {
     let view = input.view;
     let events = view.events.iter().rev().filter(|event| event.service.as_ref() == Some(input.name));
+    let mut notes = events.filter_map(|event| Note::parse(&event.what));
     !view.connected
         && input.documents.holder.as_ref().is_some_and(|holder| holder.node == view.node)
         && input.local(&view.node).is_some_and(|own| own.phase == LocalPhase::Idle)
-        && events.map(|event| &event.what).find_map(|what| what.strip_prefix(LOST)) == Some(SUPERSEDED)
+        && notes.find(|note| matches!(note, Note::Lost(_))) == Some(Note::Lost(SUPERSEDED))
 }
 
 /// Explains the state of a service if failsafe mode determines it.
 pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
-    let note = |node: &NodeId| input.local(node)?.note.as_deref();
+    let note = |node: &NodeId| Note::parse(input.local(node)?.note.as_deref()?);
     let me = &input.view.node;
     if holder(input).is_some() {
         let is_dry = input.view.own.backend == Backend::DryRun;
         return Some(Diagnosis::trouble(
             if is_dry { ServiceState::DryRun } else { ServiceState::Held },
-            format!("{me} is {FAILSAFE_HOLDING}"),
+            format!("{me} is {}", Note::Holding),
             "restore access to the coordination service, and keep all nodes running until then; check taskd \
              cluster status",
         ));
@@ -54,7 +53,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
     if is_superseded(input) {
         return Some(unknown(input, &format!("{me} held the service, but {SUPERSEDED}")));
     }
-    if let Some(denied) = note(me).filter(|note| note.starts_with(FAILSAFE_DENIED)) {
+    if let Some(denied @ Note::Denied(_)) = note(me) {
         return Some(Diagnosis::trouble(
             ServiceState::Down,
             format!("{me} is not renewing its lease and {denied}"),
@@ -65,7 +64,7 @@ pub(super) fn diagnose(input: &StatusInput<'_>) -> Option<Diagnosis> {
     let Some(Term::Held { node, .. }) = &input.documents.term else { return None };
     let is_promised = input.view.connected
         && input.documents.holder.is_none()
-        && input.reports.keys().any(|node| note(node) == Some(FAILSAFE_PROMISED));
+        && input.reports.keys().any(|node| note(node) == Some(Note::Promised));
     is_promised.then(|| Diagnosis {
         state: ServiceState::Taking,
         words: format!(

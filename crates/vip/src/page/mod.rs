@@ -137,7 +137,7 @@ fn describe(
             .cloned(),
         since_ms: input.held_by().filter(|_| !is_superseded).map(|(_, local)| local.since_ms),
         order: input.order().to_vec(),
-        why: input.reason().unwrap_or_default(),
+        why: input.reason().map(|reason| reason.to_string()).unwrap_or_default(),
         trouble: diagnosis.is_trouble.then_some(diagnosis.words),
         remedy: diagnosis.remedy,
         nodes: reports

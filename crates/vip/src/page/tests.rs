@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Trouble, findings, page, why};
 use crate::config::{Config, Service, Vip};
-use crate::holder::{FAILSAFE_DENIED, FAILSAFE_HOLDING, FAILSAFE_PROMISED, LOST, SUPERSEDED};
+use crate::holder::{FAILSAFE_HOLDING, FAILSAFE_PROMISED, Note, SUPERSEDED};
 use crate::store::{Assignment, Holder, Term};
 use crate::view::{Documents, View};
 
@@ -295,7 +295,7 @@ fn texts() {
 
 #[test]
 fn failsafe_mode_is_explained_whatever_the_last_documents_say() {
-    let denied = format!("{FAILSAFE_DENIED}n3 is not responding");
+    let denied = "cannot keep the addresses in failsafe mode: n3 is not responding".to_owned();
     let rows = [
         (
             false,
@@ -331,7 +331,7 @@ fn a_disconnected_holder_that_was_superseded_does_not_know_the_state() {
     view.services.get_mut(&iscsi()).unwrap().holder.as_mut().unwrap().node = node("n2");
     says(&mut view, "n2", |report| service(report).phase = LocalPhase::Idle);
     assert_eq!(page(&view, None).services[0].state, ServiceState::Down);
-    let what = format!("{LOST}{SUPERSEDED}");
+    let what = Note::Lost(SUPERSEDED).to_string();
     view.events.push_back(proto::vip::VipEvent { at_ms: 1, service: Some(iscsi()), what });
     let listed = page(&view, None).services.remove(0);
     assert_eq!((listed.state, listed.holder), (ServiceState::Unknown, None));

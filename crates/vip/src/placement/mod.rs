@@ -41,14 +41,32 @@ use crate::config::Config;
 pub const NAMED_MAX: usize = 16;
 
 /// Prefix of the leader's reason if no node can hold a service. It is stored, and nodes of every release match on it.
-pub(crate) const NOBODY: &str = "nobody can have it";
+const NOBODY: &str = "nobody can have it";
 
 /// Displayed in place of [`NOBODY`].
 pub(crate) const NO_ELIGIBLE_NODE: &str = "no eligible node";
 
-/// Returns the leader's stored reason as it is shown to operators.
-pub(crate) fn display_reason(why: &str) -> String {
-    why.strip_prefix(NOBODY).map_or_else(|| why.to_owned(), |rest| format!("{NO_ELIGIBLE_NODE}{rest}"))
+/// The leader's stored reason for an assignment. `Display` prints it for operators.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reason<'a> {
+    /// No node can hold the service. The text lists the obstacles after a colon.
+    NoEligibleNode(&'a str),
+    Other(&'a str),
+}
+
+impl<'a> Reason<'a> {
+    pub(crate) fn parse(stored: &'a str) -> Self {
+        stored.strip_prefix(NOBODY).map_or(Self::Other(stored), Self::NoEligibleNode)
+    }
+}
+
+impl std::fmt::Display for Reason<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::NoEligibleNode(obstacles) => write!(f, "{NO_ELIGIBLE_NODE}{obstacles}"),
+            Self::Other(reason) => f.write_str(reason),
+        }
+    }
 }
 
 /// Everything that is known when nodes are chosen for services.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::{ClusterState, Effect, Event, Order, OrderId, Placer};
 use crate::handle::OrderError;
-use crate::placement::display_reason;
+use crate::placement::Reason;
 use crate::store::{AssignError, Store};
 
 /// Channel for the answer to an operator's order.
@@ -100,7 +100,8 @@ impl RunningPlacer {
                 Effect::Assign(assignment) => {
                     let (store, leading) = (self.store.clone(), self.leading.clone());
                     let write = async move {
-                        let (service, why) = (assignment.service.clone(), display_reason(&assignment.why));
+                        let (service, why) =
+                            (assignment.service.clone(), Reason::parse(&assignment.why).to_string());
                         let order: Vec<_> = assignment.order.iter().map(|node| node.as_str()).collect();
                         let order = order.join(", ");
                         let written = store.assign(&leading, &assignment).await;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use proto::runner::TOO_MANY_READS;
+use proto::message::TOO_MANY_READS;
 
 use super::*;
 

@@ -59,7 +59,7 @@ impl History {
         let wanted: Vec<_> = unknown.iter().chain(purged.keys()).copied().collect();
         let Lookup { found, error } = lookup(archive, &wanted, LOOKUP_TIMEOUT, summary).await;
         if let Some(id) = unknown.iter().find(|id| matches!(found.get(id), Some(None))) {
-            return Err(ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found")));
+            return Err(proto::message::task_not_found(id));
         }
         if let Some(error) = error.filter(|_| found.is_empty()) {
             return Err(error);

@@ -366,7 +366,7 @@ impl Core {
     fn lost(&mut self, why: &str) {
         let quiet = matches!(&self.state, State::Taken(tenure) if tenure.is_releasing());
         if !quiet {
-            self.effects.push_back(Effect::Note(format!("{}{why}", super::LOST)));
+            self.effects.push_back(Effect::Note(super::Note::Lost(why).to_string()));
         }
         self.end_tenure();
     }

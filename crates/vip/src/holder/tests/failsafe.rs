@@ -283,7 +283,7 @@ fn an_address_that_disappears_at_the_end_of_authority_has_lapsed() {
     leased.step(Event::LeaseExtended { sent: at(10_150), remaining: Duration::from_secs(1) }, at(10_200));
     for (mut core, ms) in [(leased, 11_200), (detached().1, 12_500)] {
         let effects = core.step(Event::Vanished("10.0.0.9 from eth0".to_owned()), at(ms));
-        assert!(effects.contains(&Effect::Note(LAPSED.to_owned())), "{effects:?}");
+        assert!(effects.contains(&Effect::Note(Note::Lapsed.to_string())), "{effects:?}");
         assert!(!format!("{effects:?}").contains("another process"), "{effects:?}");
     }
 }

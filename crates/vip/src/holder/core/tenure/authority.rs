@@ -8,7 +8,7 @@ use failpoints::Bug;
 use super::{CONFLICT_SHOWN, InKernel, Tenure};
 use crate::holder::core::Core;
 use crate::holder::timing::{REFRESH_MIN, Remaining, VALID_MAX_S};
-use crate::holder::{Effect, LAPSED};
+use crate::holder::{Effect, Note};
 
 /// Time after which the lifetimes of addresses are renewed even if the lease was not confirmed again, provided that the lease is
 /// long enough. Half of the longest lifetime.
@@ -80,7 +80,7 @@ impl Core {
         let was_up = tenure.up;
         tenure.down(now);
         if was_up {
-            let what = LAPSED.to_owned();
+            let what = Note::Lapsed.to_string();
             self.note = Some(what.clone());
             self.effects.extend([Effect::StopAnnouncing, Effect::Note(what)]);
         }

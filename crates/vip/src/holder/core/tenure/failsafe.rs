@@ -19,9 +19,7 @@ use proto::failsafe::Denial;
 use super::Tenure;
 use crate::holder::core::claim::LEDGER_POLL;
 use crate::holder::core::{Core, State};
-use crate::holder::{
-    Effect, FAILSAFE_DENIED, FAILSAFE_HOLDING, PromiseWanted, SUPERSEDED, Ticket, can_be_promised,
-};
+use crate::holder::{Effect, FAILSAFE_HOLDING, Note, PromiseWanted, SUPERSEDED, Ticket, can_be_promised};
 
 /// The time without authority after which a tenure ends. It must be shorter than the absence after which a node is removed from the
 /// roster, so that a dormant tenure always asks the node that has taken the service in the meantime.
@@ -161,7 +159,7 @@ impl Core {
             return Err(SUPERSEDED.to_owned());
         }
         tenure.promised_until.take_if(|until| *until <= now);
-        let denied = |why: &String| Status::Denied(format!("{FAILSAFE_DENIED}{why}"));
+        let denied = |why: &String| Status::Denied(Note::Denied(why).to_string());
         let status = if let Some(fault) = fault.as_ref().filter(|_| is_cut_off) {
             if tenure.up {
                 self.effects.push_back(Effect::StopAnnouncing);

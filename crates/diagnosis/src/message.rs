@@ -1,0 +1,48 @@
+//! Texts that nodes parse in each other's status. Clusters with mixed releases depend on them, so they must not change.
+
+use proto::NodeId;
+use proto::status::{ClusterStatus, MemberStatus};
+
+/// A part of [`MemberStatus::note`].
+#[derive(Clone, Copy, Debug)]
+pub enum MemberNote {
+    /// Another member has the same node ID. This part comes first.
+    DuplicateId,
+    /// The node runs no tasks because of a problem on its machine.
+    Unhealthy,
+}
+
+impl MemberNote {
+    /// Returns the text of the note.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::DuplicateId => "has the same node ID as another member",
+            Self::Unhealthy => "not accepting tasks",
+        }
+    }
+
+    pub(crate) fn is_on(self, member: &MemberStatus) -> bool {
+        member.note.as_deref().is_some_and(|note| match self {
+            Self::DuplicateId => note.starts_with(self.as_str()),
+            // Leaders of earlier releases use the second text.
+            Self::Unhealthy => note.contains(self.as_str()) || note.contains("takes no tasks"),
+        })
+    }
+}
+
+/// Describes an absent node whose heartbeats still reach the leader.
+pub(crate) fn sessionless(node: &NodeId) -> String {
+    format!("{node} is running but has no ZooKeeper session")
+}
+
+/// Returns the nodes that the leader describes as [`sessionless`]. The status has no field for the heartbeats of absent nodes.
+pub(crate) fn sessionless_nodes(leader: &ClusterStatus) -> Vec<NodeId> {
+    let is_sessionless = |node: &&NodeId| leader.findings.iter().any(|it| it.problem == sessionless(node));
+    leader.absent.iter().map(|it| &it.node).filter(is_sessionless).cloned().collect()
+}
+
+/// Rewrites a failsafe problem that `node` has reported, so that it names the node.
+pub(crate) fn reported_by(node: &NodeId, problem: &str) -> String {
+    let rest = problem.strip_prefix("this node");
+    rest.map_or_else(|| format!("{problem} (reported by {node})"), |rest| format!("{node}{rest}"))
+}
