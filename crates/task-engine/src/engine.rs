@@ -48,7 +48,7 @@ use coord::log::Change;
 use lifecycle::Progress;
 use placement::{Fleet, HookSlots, MemberInfo, Now, Queue, Rates, extract_requirements, lacks_requirements};
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorKind};
+use proto::api::ApiError;
 use proto::job::{Job, JobName};
 use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
@@ -342,7 +342,7 @@ impl Engine {
 
     /// Returns a task, or an error if it is not retained.
     pub fn task(&self, id: TaskId) -> Result<&Task, ApiError> {
-        let missing = || ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found"));
+        let missing = || proto::message::task_not_found(id);
         self.db.get(id).ok_or_else(missing)
     }
 }

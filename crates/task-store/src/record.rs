@@ -25,6 +25,7 @@ mod trimming;
 
 use bytes::{Bytes, BytesMut};
 use proto::TaskId;
+use proto::message::UPGRADE_HINT;
 use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
 
@@ -114,8 +115,7 @@ pub(crate) struct Key {
 pub enum Unreadable {
     /// A later release wrote the record in a newer format.
     #[error(
-        "record {key:032x} has format {format}, but this release supports formats up to {FORMAT}: \
-         upgrade this node"
+        "record {key:032x} has format {format}, but this release supports formats up to {FORMAT}{UPGRADE_HINT}"
     )]
     Newer {
         /// Key of the record.
@@ -124,7 +124,7 @@ pub enum Unreadable {
         format: u32,
     },
     /// A later release wrote a new kind of record.
-    #[error("record {key:032x} has kind {kind:?}, which this release does not support: upgrade this node")]
+    #[error("record {key:032x} has kind {kind:?}, which this release does not support{UPGRADE_HINT}")]
     Unknown {
         /// Key of the record.
         key: u128,

@@ -412,7 +412,7 @@ impl Driver {
         patience: Duration,
         reply: Reply<Result<Vec<TaskView>, ApiError>>,
     ) {
-        use proto::api::ApiErrorKind::{Full, Invalid, NotFound};
+        use proto::api::ApiErrorKind::{Full, Invalid};
         for (id, _) in tasks.iter().take(crate::watch::WATCHED_MAX) {
             self.core.engine.hold(*id, patience + task_store::WAITER);
         }
@@ -423,7 +423,7 @@ impl Driver {
                 format!("too many tasks in one request: {} (limit {max})", tasks.len()),
             ))
         } else if let Some((id, _)) = tasks.iter().find(|(id, _)| self.core.db().state_of(*id).is_none()) {
-            Err(ApiError::new(NotFound, format!("task {id} not found")))
+            Err(proto::message::task_not_found(id))
         } else if patience.is_zero()
             || tasks.iter().any(|(id, known)| self.core.db().has_changed(*id, *known))
         {

@@ -285,7 +285,7 @@ impl Finished {
             }
             left = left.saturating_sub(surplus.max(1));
         }
-        let failed_before_ms = now_ms.saturating_sub(super::retention::millis(retention.failed_age));
+        let failed_before_ms = now_ms.saturating_sub(proto::millis(retention.failed_age));
         for _ in 0..limit {
             let Some(oldest) = self.failures.surplus(retention.failed_count, failed_before_ms) else { break };
             self.pass_on(oldest);

@@ -19,11 +19,11 @@
 
 use std::time::Duration;
 
-use proto::TaskId;
+use proto::{TaskId, millis};
 
 use super::Database;
 use super::finished::End;
-use super::retention::{millis, purgeable};
+use super::retention::purgeable;
 use crate::record::{Task, hook_key, hook_of, hook_task};
 
 /// Time for which a task is retained after it has finished. It covers the gap between a submission and the first wait for it.

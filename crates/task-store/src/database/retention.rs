@@ -5,8 +5,8 @@
 //! still kept or not. Then the key is free for a new task, even while the old one can still be shown.
 
 use coord::log::BodyRef;
-use proto::TaskId;
 use proto::task::TaskState;
+use proto::{TaskId, millis};
 
 use super::Database;
 use super::finished::End;
@@ -235,10 +235,6 @@ impl Database {
 pub(super) fn purgeable(task: &Task) -> Option<End> {
     let over = task.attempts.iter().all(|attempt| attempt.end.is_some());
     task.finished_ms.filter(|_| over).map(|at| (at, task.id))
-}
-
-pub(super) fn millis(span: std::time::Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
