@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted, Via};
+use proto::api::describe::Description;
+use proto::api::{self, ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submitted, Via};
 use proto::audit::AuditAnswer;
 use proto::schedule::ScheduleOrder;
 use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use crate::describe::{describe, describe_refused, describe_session, via};
 use crate::outcome::{Outcome, outcome};
 use crate::{Audit, Entry};
 
@@ -37,10 +37,10 @@ impl Audit {
     /// Begins to record a request that is allowed. Returns none for requests that only read, and for those that another node has
     /// forwarded, since that node records them.
     pub(crate) fn begin(&self, caller: &Caller, request: &ApiRequest) -> Option<Call> {
-        if via(request) == Via::Peer {
+        if api::via(request) == Via::Peer {
             return None;
         }
-        let description = describe(request)?;
+        let description = api::audited(request)?;
         let entry = Entry::new(caller, description, AuditAnswer::Unknown);
         Some(Call { audit: self.clone(), entry: Some(entry), has_params: has_params(request) })
     }
@@ -53,7 +53,7 @@ impl Audit {
         {
             return;
         }
-        let entry = Entry::new(caller, describe_refused(request), AuditAnswer::Refused);
+        let entry = Entry::new(caller, api::description(request), AuditAnswer::Refused);
         self.record(Entry { message: Some(message.to_owned()), ..entry });
     }
 }
@@ -105,8 +105,8 @@ impl Drop for Call {
 }
 
 impl Entry {
-    fn new(caller: &Caller, description: crate::describe::Description, answer: AuditAnswer) -> Self {
-        let (Caller { who, from }, call) = (caller.clone(), description.call);
+    fn new(caller: &Caller, description: Description, answer: AuditAnswer) -> Self {
+        let (Caller { who, from }, call) = (caller.clone(), description.call.to_owned());
         Self { who, from, call, on: description.on, detail: description.detail, answer, message: None }
     }
 
@@ -141,7 +141,8 @@ impl<S: Serve<Req = ApiRequest, Resp = ApiResponse>> Serve for Recorded<S> {
 
     async fn serve(self, context: Context, request: ApiRequest) -> Result<ApiResponse, ServerError> {
         let call = self.audit.begin(&self.caller, &request);
-        let session = if via(&request) == Via::Client { describe_session(&request) } else { None };
+        let is_sync = matches!(request, ApiRequest::WorkerSync { via: Via::Client, .. });
+        let session = is_sync.then(|| api::description(&request));
         let answer = self.inner.serve(context, request).await;
         // Only the sync that starts a session is recorded.
         if let (Some(session), Ok(response @ ApiResponse::WorkerSync(Ok(synced)))) = (session, &answer)

@@ -11,14 +11,14 @@
 //! **Invariant:** no caller waits for the disk, and no request fails because of it. While writes fail, entries wait in the queue.
 //! Entries that do not fit are counted, and the count is recorded as an entry once writes succeed again.
 //!
-//! **Invariant:** every RPC has a description, or the crate does not compile. Descriptions omit the arguments, environment
-//! variables and payloads of tasks.
+//! **Invariant:** every RPC declares its description in [`proto::api`], or it does not compile. Descriptions omit the arguments,
+//! environment variables and payloads of tasks.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `entry` | [`Entry`]: the input of the log |
 //! | `call` | [`Recorded`]: records the requests of one connection |
-//! | `describe`, `outcome` | the description of each request, and of each response |
+//! | `outcome` | the description of a response |
 //! | `writer` | [`Writer`] owns the thread that writes; [`Audit`] is the handle to its queue |
 //! | `refusals` | the rate limit on entries about denied requests |
 //! | `files` | numbered files and their rotation |
@@ -27,7 +27,6 @@
 
 mod call;
 mod cursor;
-mod describe;
 mod entry;
 mod files;
 mod outcome;
@@ -36,7 +35,6 @@ mod search;
 mod writer;
 
 pub use call::{Caller, Recorded};
-pub use describe::via;
 pub use entry::Entry;
 pub use search::{Pages, matches};
 pub use writer::{Audit, Limits, Writer};

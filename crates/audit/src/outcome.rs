@@ -1,11 +1,10 @@
-//! Descriptions of responses for the audit log. The match is exhaustive, so that no new RPC is forgotten.
+//! Descriptions of responses for the audit log.
 
-use proto::api::{ApiError, ApiErrorKind, ApiResponse, Submitted};
+use proto::api::describe::TASKS_MAX;
+use proto::api::{ApiError, ApiErrorKind, ApiResponse, Submitted, failure};
 use proto::audit::AuditAnswer;
 use proto::task::TaskView;
 use text::and;
-
-use crate::describe::TASKS_MAX;
 
 /// How a request was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +33,6 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             })
         }
         ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
-        ApiResponse::ScheduleOrder(answer) => of(answer, |_| (Vec::new(), None)),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
             let mut outcome =
@@ -55,36 +53,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::ReleaseNode(answer) => {
             of(answer, |released| (Vec::new(), Some(format!("attempts released: {}", released.attempts))))
         }
-        ApiResponse::VipOrder(answer) | ApiResponse::NotifyTest(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::Operate(answer) | ApiResponse::PauseKind(answer) => of(answer, |_| (Vec::new(), None)),
-        ApiResponse::SetPriority(answer)
-        | ApiResponse::ForgetNode(answer)
-        | ApiResponse::AdoptArchive(answer) => of(answer, |()| (Vec::new(), None)),
         ApiResponse::WorkerSync(answer) => of(answer, |synced| (vec![synced.worker.clone()], None)),
-        ApiResponse::Workers(answer) => read(answer),
-        ApiResponse::Failures(answer) => read(answer),
-        ApiResponse::Wait(answer) => read(answer),
-        ApiResponse::Jobs(answer) => read(answer),
-        ApiResponse::Run(answer) => read(answer),
-        ApiResponse::NotifyTargets(answer) => read(answer),
-        ApiResponse::CompareTasks(answer) => read(answer),
-        ApiResponse::Show(answer) => read(answer),
-        ApiResponse::List(answer) => read(answer),
-        ApiResponse::Why(answer) => read(answer),
-        ApiResponse::Watch(answer) => read(answer),
-        ApiResponse::Schedule(answer) => read(answer),
-        ApiResponse::Schedules(answer) => read(answer),
-        ApiResponse::Output(answer) => read(answer),
-        ApiResponse::Status(answer) => read(answer),
-        ApiResponse::Vips(answer) => read(answer),
-        ApiResponse::VipWhy(answer) => read(answer),
-        ApiResponse::ConfigGet(answer) => read(answer),
-        ApiResponse::ConfigHistory(answer) => read(answer),
-        ApiResponse::Operations(answer) => read(answer),
-        ApiResponse::Incarnation(answer) => read(answer),
-        ApiResponse::Audit(answer) => read(answer),
-        ApiResponse::Trends(answer) => read(answer),
-        ApiResponse::Changes(answer) => read(answer),
         ApiResponse::Bulk(answer)
         | ApiResponse::BulkGroup(answer)
         | ApiResponse::BulkIgnoringDependencies(answer) => of(answer, |done| {
@@ -92,19 +61,19 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             let refused = (refused > 0).then(|| format!(", {refused} rejected"));
             (Vec::new(), Some(format!("{} tasks{}", done.done, refused.unwrap_or_default())))
         }),
+        _ => failure(response).map_or_else(|| done((Vec::new(), None)), failed),
     }
 }
 
-/// Describes an answer; `done` returns the objects and words that it adds to the request.
-fn of<T>(answer: &Result<T, ApiError>, done: impl FnOnce(&T) -> (Vec<String>, Option<String>)) -> Outcome {
-    answer.as_ref().map_or_else(failed, |answer| {
-        let (on, detail) = done(answer);
-        Outcome { answer: AuditAnswer::Done, message: None, on, detail }
-    })
+/// The objects and the detail that a response adds to the description of its request.
+type Additions = (Vec<String>, Option<String>);
+
+fn of<T>(result: &Result<T, ApiError>, additions: impl FnOnce(&T) -> Additions) -> Outcome {
+    result.as_ref().map(additions).map_or_else(failed, done)
 }
 
-fn read<T>(answer: &Result<T, ApiError>) -> Outcome {
-    of(answer, |_| (Vec::new(), None))
+fn done((on, detail): Additions) -> Outcome {
+    Outcome { answer: AuditAnswer::Done, message: None, on, detail }
 }
 
 fn failed(error: &ApiError) -> Outcome {

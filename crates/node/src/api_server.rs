@@ -49,7 +49,7 @@ use proto::worker::{
 use proto::{ClusterId, Incarnation, NodeId, TaskId};
 use tarpc::context::Context;
 
-use self::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+use self::forward::{CallKind, at_leader};
 use self::history::BulkCall;
 use self::leadership::priority_failed;
 use crate::config::Coordination;
@@ -57,6 +57,8 @@ use crate::node_state::StateWatch;
 use crate::notifier::NotifierHandle;
 use crate::settler::SettlerHandle;
 use crate::{guard, status};
+
+type Result<T> = std::result::Result<T, ApiError>;
 
 /// Serves clients and peers of one node. Cheap to clone: tarpc clones it for each request.
 #[derive(Clone, Debug)]
@@ -100,7 +102,7 @@ impl ApiServer {
 
     /// Refuses tasks that use a feature unknown to the release of some node in the cluster. An older leader would silently drop
     /// an `on_failure` hook, and an older runner would refuse a command with a memory limit for the whole task.
-    fn check_levels<'a>(&self, specs: impl IntoIterator<Item = &'a TaskSpec>) -> Result<(), ApiError> {
+    fn check_levels<'a>(&self, specs: impl IntoIterator<Item = &'a TaskSpec>) -> Result<()> {
         // A node that has just started does not know the cluster's level yet. The leader checks it again.
         let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some()) else { return Ok(()) };
         let require = |level, what| view.levels().require(level, what);
@@ -117,12 +119,12 @@ impl ApiServer {
 
     /// Returns an error if the leader's release does not know a call that came with 0.2.0. Such a leader would close the connection
     /// without an answer. `cannot` says what the leader cannot do, for example "forget nodes".
-    fn leader_knows(&self, cannot: &str) -> Result<(), ApiError> {
+    fn leader_knows(&self, cannot: &str) -> Result<()> {
         self.leader_supports(level::FIRST + 1, cannot)
     }
 
     /// Like [`leader_knows`](Self::leader_knows), for a call that came with the release of `level`.
-    fn leader_supports(&self, level: u32, cannot: &str) -> Result<(), ApiError> {
+    fn leader_supports(&self, level: u32, cannot: &str) -> Result<()> {
         let Some(view) = self.node_state.view() else { return Ok(()) };
         let leader = view
             .leader
@@ -146,12 +148,7 @@ const IGNORE_DEPENDENCIES: &str =
     "accept --ignore-dependencies (that release does not check dependencies on retry)";
 
 impl Api for ApiServer {
-    async fn submit(
-        self,
-        context: Context,
-        via: Via,
-        tasks: Vec<Submission>,
-    ) -> Result<Vec<Submitted>, ApiError> {
+    async fn submit(self, context: Context, via: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
         if let Some(required) = level::of_tasks(tasks.iter().map(|task| &task.spec)) {
             self.require_level(&context, via, CallKind::Write, required).await?;
@@ -164,38 +161,33 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         tasks: Vec<Submission>,
-    ) -> Result<Vec<Option<bool>>, ApiError> {
+    ) -> Result<Vec<Option<bool>>> {
         self.leader_supports(level::THIRD, "compare tasks")?;
         at_leader!(self, context, via, Read, compare_tasks(tasks))
     }
 
-    async fn show(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
+    async fn show(self, context: Context, via: Via, id: String) -> Result<TaskView> {
         at_leader!(self, context, via, Read, history.show(id))
     }
 
-    async fn list(self, context: Context, via: Via, filter: ListFilter) -> Result<TaskPage, ApiError> {
+    async fn list(self, context: Context, via: Via, filter: ListFilter) -> Result<TaskPage> {
         self.check_filter(&context, via, CallKind::Read, &filter).await?;
         at_leader!(self, context, via, Read, history.list(filter))
     }
 
-    async fn why(self, context: Context, via: Via, id: String) -> Result<Why, ApiError> {
+    async fn why(self, context: Context, via: Via, id: String) -> Result<Why> {
         at_leader!(self, context, via, Read, history.why(id))
     }
 
-    async fn cancel(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
+    async fn cancel(self, context: Context, via: Via, id: String) -> Result<TaskView> {
         at_leader!(self, context, via, Write, cancel(id), "cancelled")
     }
 
-    async fn retry(self, context: Context, via: Via, id: String) -> Result<TaskView, ApiError> {
+    async fn retry(self, context: Context, via: Via, id: String) -> Result<TaskView> {
         at_leader!(self, context, via, Write, retry(id), "retried")
     }
 
-    async fn retry_with_dependents(
-        self,
-        context: Context,
-        via: Via,
-        id: String,
-    ) -> Result<Vec<TaskId>, ApiError> {
+    async fn retry_with_dependents(self, context: Context, via: Via, id: String) -> Result<Vec<TaskId>> {
         at_leader!(self, context, via, Write, retry_with_dependents(id), "retried")
     }
 
@@ -205,7 +197,7 @@ impl Api for ApiServer {
         via: Via,
         id: String,
         with_dependents: bool,
-    ) -> Result<Vec<TaskId>, ApiError> {
+    ) -> Result<Vec<TaskId>> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
         at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents), "retried")
     }
@@ -216,7 +208,7 @@ impl Api for ApiServer {
         via: Via,
         permit: Permit,
         action: Box<Action>,
-    ) -> Result<Box<ApiResponse>, ApiError> {
+    ) -> Result<Box<ApiResponse>> {
         Box::pin(self.serve_restricted(context, via, permit, action)).await
     }
 
@@ -226,24 +218,14 @@ impl Api for ApiServer {
         via: Via,
         tasks: Vec<(TaskId, u64)>,
         patience_ms: u64,
-    ) -> Result<Vec<TaskView>, ApiError> {
+    ) -> Result<Vec<TaskView>> {
         let patience = Duration::from_millis(patience_ms);
-        at_leader!(
-            self,
-            context,
-            via,
-            Watch,
-            |handle| self.history(handle).watch(tasks.clone(), patience),
-            |client, context| client.watch(context, Via::Peer, tasks.clone(), patience_ms)
-        )
+        at_leader!(self, context, via, Watch, watch(tasks, patience_ms), |handle| {
+            self.history(handle).watch(tasks.clone(), patience)
+        })
     }
 
-    async fn schedule_order(
-        self,
-        context: Context,
-        via: Via,
-        order: ScheduleOrder,
-    ) -> Result<ScheduleDone, ApiError> {
+    async fn schedule_order(self, context: Context, via: Via, order: ScheduleOrder) -> Result<ScheduleDone> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
             if let Some(required) = level::of_schedule(spec) {
@@ -253,12 +235,7 @@ impl Api for ApiServer {
         at_leader!(self, context, via, Schedule, schedule_order(order))
     }
 
-    async fn schedule(
-        self,
-        context: Context,
-        via: Via,
-        name: ScheduleName,
-    ) -> Result<ScheduleView, ApiError> {
+    async fn schedule(self, context: Context, via: Via, name: ScheduleName) -> Result<ScheduleView> {
         at_leader!(self, context, via, Read, schedule(name))
     }
 
@@ -267,7 +244,7 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         after: Option<ScheduleName>,
-    ) -> Result<SchedulePage, ApiError> {
+    ) -> Result<SchedulePage> {
         at_leader!(self, context, via, Read, schedules(after))
     }
 
@@ -279,26 +256,19 @@ impl Api for ApiServer {
         attempt: u32,
         offset: u64,
         bytes_max: u32,
-    ) -> Result<OutputChunk, ApiError> {
+    ) -> Result<OutputChunk> {
         at_leader!(self, context, via, Read, history.output(id, attempt, offset, bytes_max))
     }
 
-    async fn status(self, _: Context, via: Via) -> Result<ClusterStatus, ApiError> {
+    async fn status(self, _: Context, via: Via) -> Result<ClusterStatus> {
         Ok(self.options.status.report(via).await)
     }
 
-    async fn handover(self, context: Context, via: Via, to: Option<NodeId>) -> Result<NodeId, ApiError> {
-        at_leader!(
-            self,
-            context,
-            via,
-            Lead,
-            |_handle| self.hand_over(to.clone(), context.deadline),
-            |client, context| client.handover(context, Via::Peer, to.clone())
-        )
+    async fn handover(self, context: Context, via: Via, to: Option<NodeId>) -> Result<NodeId> {
+        at_leader!(self, context, via, Lead, handover(to), |_| self.hand_over(to.clone(), context.deadline))
     }
 
-    async fn set_priority(self, _: Context, _: Via, node: NodeId, priority: i32) -> Result<(), ApiError> {
+    async fn set_priority(self, _: Context, _: Via, node: NodeId, priority: i32) -> Result<()> {
         if !(-100..=100).contains(&priority) {
             return Err(ApiError::new(
                 ApiErrorKind::Invalid,
@@ -313,35 +283,31 @@ impl Api for ApiServer {
         };
         quorum.set_priority(node, priority).await.map_err(|error| priority_failed(&error))
     }
-    async fn vips(self, context: Context, via: Via) -> Result<VipPage, ApiError> {
+
+    async fn vips(self, context: Context, via: Via) -> Result<VipPage> {
         self.vip_page(context, via).await
     }
 
-    async fn vip_why(self, context: Context, via: Via, service: ServiceName) -> Result<VipWhy, ApiError> {
+    async fn vip_why(self, context: Context, via: Via, service: ServiceName) -> Result<VipWhy> {
         self.explain_vip(context, via, service).await
     }
 
-    async fn vip_order(self, context: Context, via: Via, order: VipOrder) -> Result<String, ApiError> {
+    async fn vip_order(self, context: Context, via: Via, order: VipOrder) -> Result<String> {
         match &order {
             VipOrder::Drain { .. } | VipOrder::Undrain { .. } => self.vip_order_here(context, order).await,
             VipOrder::Move { .. } | VipOrder::Release { .. } => {
-                at_leader!(
-                    self,
-                    context,
-                    via,
-                    Vip,
-                    |_handle| self.vip_order_here(context, order.clone()),
-                    |client, context| client.vip_order(context, Via::Peer, order.clone())
-                )
+                at_leader!(self, context, via, Vip, vip_order(order), |_| {
+                    self.vip_order_here(context, order.clone())
+                })
             }
         }
     }
 
-    async fn config_get(self, _: Context, _: Via, revision: Option<u64>) -> Result<ConfigText, ApiError> {
+    async fn config_get(self, _: Context, _: Via, revision: Option<u64>) -> Result<ConfigText> {
         self.config(revision).await
     }
 
-    async fn config_history(self, _: Context, _: Via) -> Result<Vec<ConfigEntry>, ApiError> {
+    async fn config_history(self, _: Context, _: Via) -> Result<Vec<ConfigEntry>> {
         self.revisions().await
     }
 
@@ -351,65 +317,47 @@ impl Api for ApiServer {
         via: Via,
         text: String,
         expected: Option<u64>,
-    ) -> Result<Applied, ApiError> {
+    ) -> Result<Applied> {
         let change = ConfigChange { text, expected, ..ConfigChange::default() };
         self.change_config(context, via, change).await
     }
 
-    async fn config_change(
-        self,
-        context: Context,
-        via: Via,
-        change: ConfigChange,
-    ) -> Result<Applied, ApiError> {
+    async fn config_change(self, context: Context, via: Via, change: ConfigChange) -> Result<Applied> {
         self.change_config(context, via, change).await
     }
 
-    async fn operate(self, context: Context, via: Via, order: OperateOrder) -> Result<OperateDone, ApiError> {
+    async fn operate(self, context: Context, via: Via, order: OperateOrder) -> Result<OperateDone> {
         at_leader!(self, context, via, Operate, operate(order))
     }
 
-    async fn operations(self, context: Context, via: Via) -> Result<Operations, ApiError> {
+    async fn operations(self, context: Context, via: Via) -> Result<Operations> {
         at_leader!(self, context, via, Read, operations())
     }
 
-    async fn finish_upgrade(
-        self,
-        context: Context,
-        _: Via,
-        order: FinishUpgrade,
-    ) -> Result<UpgradeFinished, ApiError> {
+    async fn finish_upgrade(self, context: Context, _: Via, order: FinishUpgrade) -> Result<UpgradeFinished> {
         self.finish(context, order).await
     }
 
-    async fn accept_rollback(
-        self,
-        _: Context,
-        _: Via,
-        request: AcceptRollback,
-    ) -> Result<RollbackAccepted, ApiError> {
+    async fn accept_rollback(self, _: Context, _: Via, request: AcceptRollback) -> Result<RollbackAccepted> {
         self.accept(request).await
     }
 
-    async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<(), ApiError> {
+    async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
         self.leader_knows("forget nodes")?;
         // The leader forgets the node itself, so that its own list is right at once.
-        at_leader!(self, context, via, Lead, |_handle| self.forget(node.clone()), |client, context| client
-            .forget_node(context, Via::Peer, node.clone()))
+        at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(node.clone()))
     }
 
-    async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased, ApiError> {
+    async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased> {
         self.leader_supports(level::THIRD, "release the tasks of a node")?;
-        at_leader!(self, context, via, Operate, |handle| self.release(&handle, &node), |client, context| {
-            client.release_node(context, Via::Peer, node.clone())
-        })
+        at_leader!(self, context, via, Operate, release_node(node), |handle| self.release(&handle, &node))
     }
 
-    async fn incarnation(self, _: Context, _: Via) -> Result<Incarnation, ApiError> {
+    async fn incarnation(self, _: Context, _: Via) -> Result<Incarnation> {
         Ok(self.options.incarnation)
     }
 
-    async fn audit(self, _: Context, via: Via, filter: AuditFilter) -> Result<AuditPage, ApiError> {
+    async fn audit(self, _: Context, via: Via, filter: AuditFilter) -> Result<AuditPage> {
         Ok(self.audit_page(via, filter).await)
     }
 
@@ -419,20 +367,15 @@ impl Api for ApiServer {
         via: Via,
         after: Option<String>,
         patience_ms: u64,
-    ) -> Result<Changes, ApiError> {
+    ) -> Result<Changes> {
         self.leader_knows("report changes")?;
         let patience = Duration::from_millis(patience_ms);
-        at_leader!(
-            self,
-            context,
-            via,
-            Watch,
-            |handle| handle.changes(after.clone(), patience),
-            |client, context| client.changes(context, Via::Peer, after.clone(), patience_ms)
-        )
+        at_leader!(self, context, via, Watch, changes(after, patience_ms), |handle| {
+            handle.changes(after.clone(), patience)
+        })
     }
 
-    async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone, ApiError> {
+    async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone> {
         self.leader_knows("change tasks by filter")?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::Plain)).await
     }
@@ -442,7 +385,7 @@ impl Api for ApiServer {
         context: Context,
         via: Via,
         order: BulkOrder,
-    ) -> Result<BulkDone, ApiError> {
+    ) -> Result<BulkDone> {
         self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::IgnoringDependencies)).await
     }
@@ -453,11 +396,11 @@ impl Api for ApiServer {
         via: Via,
         session: Session,
         request: SyncRequest,
-    ) -> Result<SyncResponse, ApiError> {
+    ) -> Result<SyncResponse> {
         self.sync(context, via, session, request).await
     }
 
-    async fn workers(self, context: Context, via: Via) -> Result<WorkerList, ApiError> {
+    async fn workers(self, context: Context, via: Via) -> Result<WorkerList> {
         self.leader_supports(level::THIRD, "list workers")?;
         at_leader!(self, context, via, Read, workers())
     }
@@ -468,17 +411,12 @@ impl Api for ApiServer {
         via: Via,
         kind: String,
         pause: Option<Said>,
-    ) -> Result<OperateDone, ApiError> {
+    ) -> Result<OperateDone> {
         self.leader_supports(level::FOURTH, "pause or resume a kind")?;
         at_leader!(self, context, via, Operate, pause_kind(kind, pause))
     }
 
-    async fn failures(
-        self,
-        context: Context,
-        via: Via,
-        kind: Option<String>,
-    ) -> Result<FailureList, ApiError> {
+    async fn failures(self, context: Context, via: Via, kind: Option<String>) -> Result<FailureList> {
         self.leader_supports(level::FOURTH, "group failures")?;
         at_leader!(self, context, via, Read, failures(kind))
     }
@@ -489,7 +427,7 @@ impl Api for ApiServer {
         via: Via,
         order: BulkOrder,
         scope: GroupScope,
-    ) -> Result<BulkDone, ApiError> {
+    ) -> Result<BulkDone> {
         self.leader_supports(level::FOURTH, "group failures")?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::Group(scope))).await
     }
@@ -500,7 +438,7 @@ impl Api for ApiServer {
         via: Via,
         request: WaitRequest,
         access: ResultAccess,
-    ) -> Result<WaitResponse, ApiError> {
+    ) -> Result<WaitResponse> {
         self.leader_supports(level::THIRD, "wait for results")?;
         // A request that is repeated after a leader change waits only for the remaining time.
         let (begun, wait_ms) = (Instant::now(), request.wait_ms.min(proto::worker::WAIT_MS_MAX));
@@ -518,67 +456,42 @@ impl Api for ApiServer {
         )
     }
 
-    async fn jobs(self, context: Context, via: Via, name: Option<JobName>) -> Result<JobList, ApiError> {
+    async fn jobs(self, context: Context, via: Via, name: Option<JobName>) -> Result<JobList> {
         self.leader_supports(level::THIRD, "list jobs")?;
         at_leader!(self, context, via, Read, history.jobs(name))
     }
 
-    async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError> {
+    async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView> {
         self.leader_supports(level::THIRD, "show runs")?;
         at_leader!(self, context, via, Read, history.run(id, query))
     }
 
-    async fn acknowledge(
-        self,
-        context: Context,
-        via: Via,
-        id: String,
-        said: Said,
-    ) -> Result<TaskView, ApiError> {
+    async fn acknowledge(self, context: Context, via: Via, id: String, said: Said) -> Result<TaskView> {
         self.require_third_level(&context, via, CallKind::Write, level::NOTIFICATIONS_ARE).await?;
         at_leader!(self, context, via, Write, acknowledge(id, said), "acknowledged")
     }
 
-    async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>, ApiError> {
+    async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>> {
         self.leader_supports(level::THIRD, "list notification targets")?;
-        at_leader!(self, context, via, Read, |_handle| self.options.notifier.targets(), |client, context| {
-            client.notify_targets(context, Via::Peer)
+        at_leader!(self, context, via, Read, notify_targets(), |_| self.options.notifier.targets())
+    }
+
+    async fn notify_test(self, context: Context, via: Via, target: String) -> Result<String> {
+        self.leader_supports(level::THIRD, "send notifications")?;
+        at_leader!(self, context, via, Notify, notify_test(target), |_| {
+            self.options.notifier.test(target.clone())
         })
     }
 
-    async fn notify_test(self, context: Context, via: Via, target: String) -> Result<String, ApiError> {
-        self.leader_supports(level::THIRD, "send notifications")?;
-        at_leader!(
-            self,
-            context,
-            via,
-            Notify,
-            |_handle| self.options.notifier.test(target.clone()),
-            |client, context| client.notify_test(context, Via::Peer, target.clone())
-        )
-    }
-
-    async fn trends(self, context: Context, via: Via, query: TrendQuery) -> Result<Trends, ApiError> {
+    async fn trends(self, context: Context, via: Via, query: TrendQuery) -> Result<Trends> {
         self.require_third_level(&context, via, CallKind::Read, level::HISTORY_ARE).await?;
-        at_leader!(
-            self,
-            context,
-            via,
-            Read,
-            |_handle| self.archived_trends(query.clone()),
-            |client, context| client.trends(context, Via::Peer, query.clone())
-        )
+        at_leader!(self, context, via, Read, trends(query), |_| self.archived_trends(query.clone()))
     }
 
-    async fn adopt_archive(self, context: Context, via: Via, cluster: ClusterId) -> Result<(), ApiError> {
+    async fn adopt_archive(self, context: Context, via: Via, cluster: ClusterId) -> Result<()> {
         self.require_third_level(&context, via, CallKind::Archive, level::HISTORY_ARE).await?;
-        at_leader!(
-            self,
-            context,
-            via,
-            Archive,
-            |_handle| self.required_archive()?.adopt(cluster),
-            |client, context| client.adopt_archive(context, Via::Peer, cluster)
-        )
+        at_leader!(self, context, via, Archive, adopt_archive(cluster), |_| {
+            self.required_archive()?.adopt(cluster)
+        })
     }
 }

@@ -1,9 +1,21 @@
 //! The RPC service that clients and peers call on any node. A node that does not lead forwards requests to the leader.
 
+#![expect(
+    clippy::large_enum_variant,
+    missing_debug_implementations,
+    reason = "tarpc generates `ApiResponse` and `ServeApi`"
+)]
+
+mod declare;
+pub mod describe;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::declare::Need;
+use self::declare::declare_api;
+use self::describe::{Description, TASKS_MAX, detail, on};
 use crate::archive::{TrendQuery, Trends};
 use crate::audit::{AuditFilter, AuditPage};
 use crate::bulk::{BulkDone, BulkOrder};
@@ -26,40 +38,46 @@ use crate::worker::{
 };
 use crate::{ClusterId, Incarnation, NodeId, TaskId};
 
-/// RPC service for clients and peers, served by every node.
-#[tarpc::service]
-pub trait Api {
+declare_api! {
     /// Submits tasks. Each task is accepted and stored durably, or refused, independently of the rest. The answers have the order
     /// of `tasks`.
     ///
     /// The client generates the task ids and reuses them when it retries, so a task that exists already is reported as
     /// [`Submitted::Existing`] and never duplicated. While there is no leader, the call waits until its deadline.
+    #[rpc(Submit, need = Submit, audit = describe::submission(tasks))]
     async fn submit(via: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError>;
 
     /// Returns one task, found by its id or by a unique prefix of the id (at least 4 digits).
+    #[rpc(Show, need = ReadOwn, audit = None, denied = on([id]))]
     async fn show(via: Via, id: String) -> Result<TaskView, ApiError>;
 
     /// Lists tasks, newest first, without payloads.
+    #[rpc(List, need = ReadJobs, audit = None)]
     async fn list(via: Via, filter: ListFilter) -> Result<TaskPage, ApiError>;
 
     /// Explains why a task is in its present state, and what would change that.
+    #[rpc(Why, need = ReadOwn, audit = None, denied = on([id]))]
     async fn why(via: Via, id: String) -> Result<Why, ApiError>;
 
     /// Requests the cancellation of a task and returns the task's present state. The state `cancelled` means that its processes
     /// are gone.
+    #[rpc(Cancel, need = OwnTask, audit = on([id]))]
     async fn cancel(via: Via, id: String) -> Result<TaskView, ApiError>;
 
     /// Queues a task again that ended without success, with a fresh budget of attempts. Fails with
     /// [`ApiErrorCode::UnmetDependency`] if one of its dependencies has finished with a result that does not allow it to run.
+    #[rpc(Retry, need = OwnTask, audit = on([id]))]
     async fn retry(via: Via, id: String) -> Result<TaskView, ApiError>;
 
     /// Queues a task again that ended without success, and restores the tasks that were cancelled because they depended on it,
     /// directly or indirectly. Returns the ids of all these tasks, beginning with the given one.
+    #[rpc(RetryWithDependents, need = OwnTask, audit = on([id]))]
     async fn retry_with_dependents(via: Via, id: String) -> Result<Vec<TaskId>, ApiError>;
 
     /// Retries a task even if its dependencies have finished with results that do not allow it to run. The task still waits for
     /// unfinished dependencies. Returns the task's id, followed by those of the restored dependents if `with_dependents` is set.
     /// Releases before 0.3.0 do not know this call and close the connection.
+    #[rpc(RetryIgnoringDependencies, need = OwnTask, audit = on([id]))]
     async fn retry_ignoring_dependencies(
         via: Via,
         id: String,
@@ -68,6 +86,8 @@ pub trait Api {
 
     /// Executes an action without starting any task that `permit` does not cover, and returns the action's response. Nodes use
     /// this call to forward the requests of callers other than operators. Releases before 0.4.0 close the connection.
+    // Only for operators, because the caller chooses the permit.
+    #[rpc(Restricted, need = Operate, audit = audited(&crate::permit::request(*via, Action::clone(action))))]
     async fn restricted(via: Via, permit: Permit, action: Box<Action>) -> Result<Box<ApiResponse>, ApiError>;
 
     /// Waits until one of the tasks has ended or has a higher revision than the given one, but at most for `patience_ms`. Returns
@@ -76,19 +96,24 @@ pub trait Api {
     ///
     /// The call protects the tasks from retention for a while. A task that is already purged is returned with its final state only:
     /// see [`TaskView::is_purged`].
+    #[rpc(Watch, need = ReadOwn, audit = None, denied = on(tasks.iter().take(TASKS_MAX).map(|(id, _)| id)))]
     async fn watch(via: Via, tasks: Vec<(TaskId, u64)>, patience_ms: u64) -> Result<Vec<TaskView>, ApiError>;
 
     /// Adds, changes, triggers or removes a schedule. Safe to retry if the client sends the same ids again.
+    #[rpc(ScheduleOrder, need = OwnSchedule, audit = describe::schedule_order(order))]
     async fn schedule_order(via: Via, order: ScheduleOrder) -> Result<ScheduleDone, ApiError>;
 
     /// Returns the schedule with this name.
+    #[rpc(Schedule, need = ReadOwnSchedule, audit = None, denied = on([name]))]
     async fn schedule(via: Via, name: ScheduleName) -> Result<ScheduleView, ApiError>;
 
     /// Lists schedules by name, starting after `after`, as many as fit into one frame.
+    #[rpc(Schedules, need = Read, audit = None)]
     async fn schedules(via: Via, after: Option<ScheduleName>) -> Result<SchedulePage, ApiError>;
 
     /// Returns part of the stored output of one attempt, fetched from the node on which the attempt ran. Attempt 0 means the
     /// newest one.
+    #[rpc(Output, need = OwnTask, audit = None, denied = on([id]))]
     async fn output(
         via: Via,
         id: String,
@@ -99,84 +124,106 @@ pub trait Api {
 
     /// Returns the cluster's status as this node sees it. A leader adds what only it knows, such as the number of tasks; without
     /// a leader, those fields are empty.
+    #[rpc(Status, need = Read, audit = None)]
     async fn status(via: Via) -> Result<ClusterStatus, ApiError>;
 
     /// Asks the leader to hand leadership over, to node `to` if given. Returns the new leader.
+    #[rpc(Handover, need = Operate, audit = on(to))]
     async fn handover(via: Via, to: Option<NodeId>) -> Result<NodeId, ApiError>;
 
     /// Sets a node's priority in elections; nodes with a higher priority lead first.
+    #[rpc(SetPriority, need = Operate, audit = on([node]).detail(format!("priority {priority}")))]
     async fn set_priority(via: Via, node: NodeId, priority: i32) -> Result<(), ApiError>;
 
     /// Returns all virtual IPs as this node sees them. Works without a leader.
+    #[rpc(Vips, need = Read, audit = None)]
     async fn vips(via: Via) -> Result<VipPage, ApiError>;
 
     /// Explains why a virtual IP service is in its present state, and what would change that. Works without a leader.
+    #[rpc(VipWhy, need = Read, audit = None, denied = on([service]))]
     async fn vip_why(via: Via, service: ServiceName) -> Result<VipWhy, ApiError>;
 
     /// Executes an operator's order about virtual IPs and describes the result in a sentence. The leader executes moves and
     /// releases; any node can drain a node, even without a leader, as long as it has a session with the coordination service.
+    #[rpc(VipOrder, need = Operate, audit = describe::vip_order(order))]
     async fn vip_order(via: Via, order: VipOrder) -> Result<String, ApiError>;
 
     /// Returns the cluster's configuration: the current revision, or an earlier one. Works without a leader.
+    // Only for operators, because the text contains commands with their arguments.
+    #[rpc(ConfigGet, need = Operate, audit = None)]
     async fn config_get(via: Via, revision: Option<u64>) -> Result<ConfigText, ApiError>;
 
     /// Lists the stored revisions of the cluster's configuration, newest first. Works without a leader.
+    #[rpc(ConfigHistory, need = Read, audit = None)]
     async fn config_history(via: Via) -> Result<Vec<ConfigEntry>, ApiError>;
 
     /// Replaces the cluster's configuration with `text`. Fails with [`ApiErrorKind::Conflict`] if the current revision is not
     /// `expected`, and with [`ApiErrorKind::Invalid`] and a list of all errors if the text is not valid. Works without a leader.
+    #[rpc(ConfigApply, need = Operate, audit = describe::config(text))]
     async fn config_apply(via: Via, text: String, expected: Option<u64>) -> Result<Applied, ApiError>;
 
     /// Executes an operator's order to drain a node, to pause the cluster, or to change a quota. Repeating an order is safe.
+    #[rpc(Operate, need = Operate, audit = describe::operate_order(order))]
     async fn operate(via: Via, order: OperateOrder) -> Result<OperateDone, ApiError>;
 
     /// Returns the settings made by operators, and every node as the leader sees it.
+    #[rpc(Operations, need = Read, audit = None)]
     async fn operations(via: Via) -> Result<Operations, ApiError>;
 
     /// Raises the cluster's [level](crate::level) to the highest one that every member supports; nodes of older releases cannot
     /// join afterwards. Fails with [`ApiErrorKind::Conflict`] while a member does not support a higher level. Works without a
     /// leader, and repeating the call is safe. Releases before 0.2.0 do not know this call and close the connection.
+    #[rpc(FinishUpgrade, need = Operate, audit = describe::finish_upgrade(&order.without))]
     async fn finish_upgrade(via: Via, order: FinishUpgrade) -> Result<UpgradeFinished, ApiError>;
 
     /// Accepts the loss of data after the coordination service was rolled back to an older state. The nodes then wait until all
     /// earlier attempts have ended, and elect a leader with a higher epoch. Works without a leader, and repeating the call is
     /// safe. Releases before 0.3.0 do not know this call and close the connection.
+    #[rpc(AcceptRollback, need = Operate, audit = detail(request.ignore_tolerance.then(|| "--ignore-tolerance".to_owned())))]
     async fn accept_rollback(via: Via, request: AcceptRollback) -> Result<RollbackAccepted, ApiError>;
 
     /// Removes an absent node from the cluster's records. Fails with [`ApiErrorKind::NotFound`] if no absent node has this name,
     /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not know this call and close the
     /// connection.
+    #[rpc(ForgetNode, need = Operate, audit = on([node]))]
     async fn forget_node(via: Via, node: NodeId) -> Result<(), ApiError>;
 
     /// Gives up all unfinished attempts on a node without waiting for its fence. The caller guarantees that nothing runs there,
     /// for example because the machine is powered off. Fails with [`ApiErrorKind::Conflict`] while the node is a member or sends
     /// heartbeats, unless it has attempts with a disconnect tolerance that the running node has no record of; only those are then
     /// released. Repeating the call is safe. Releases before 0.3.0 do not know this call and close the connection.
+    #[rpc(ReleaseNode, need = Operate, audit = on([node]))]
     async fn release_node(via: Via, node: NodeId) -> Result<NodeReleased, ApiError>;
 
     /// Returns the incarnation of the node that answers, an id that changes with every restart. Releases before 0.2.0 do not know
     /// this call and close the connection.
+    #[rpc(Incarnation, need = Read, audit = None)]
     async fn incarnation(via: Via) -> Result<Incarnation, ApiError>;
 
     /// Returns entries of the audit logs of all members, newest first; with [`Via::Peer`], only those of the node that answers.
     /// Works without a leader. Releases before 0.2.0 do not know this call and close the connection.
+    #[rpc(Audit, need = Operate, audit = None)]
     async fn audit(via: Via, filter: AuditFilter) -> Result<AuditPage, ApiError>;
 
     /// Returns the changes after the one with the id `after`, or the newest ones that the leader remembers. If there are none yet,
     /// waits for the next one, but at most for `patience_ms`. Releases before 0.2.0 do not know this call and close the connection.
+    #[rpc(Changes, need = Read, audit = None)]
     async fn changes(via: Via, after: Option<String>, patience_ms: u64) -> Result<Changes, ApiError>;
 
     /// Cancels or retries all tasks that match a filter, or only counts them. Fails with [`ApiErrorKind::Conflict`] and changes
     /// nothing if more tasks match than the order expects. Releases before 0.2.0 do not know this call and close the connection.
+    #[rpc(Bulk, need = OwnTasks, audit = order.expect.map(|_| describe::bulk(order)))]
     async fn bulk(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
 
     /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does. Releases
     /// before 0.3.0 do not know this call and close the connection.
+    #[rpc(BulkIgnoringDependencies, need = OwnTasks, audit = order.expect.map(|_| describe::bulk(order)))]
     async fn bulk_ignoring_dependencies(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
 
     /// Replaces the cluster's configuration like [`config_apply`](Self::config_apply), or tells what that would change. Schedules
     /// and quotas are compared with those that exist, which may have been changed by hand. Releases before 0.2.0 do not know this
     /// call and close the connection.
+    #[rpc(ConfigChange, need = Operate, audit = (!change.dry_run).then(|| describe::config(&change.text)))]
     async fn config_change(via: Via, change: ConfigChange) -> Result<Applied, ApiError>;
 
     /// Compares each submission with the existing task that has its ID, to detect that an idempotency key was reused for a different
@@ -185,54 +232,69 @@ pub trait Api {
     /// A result is `None` if the tasks cannot be compared: the existing task has no idempotency key, a release before 0.3.0 has
     /// discarded its details, or the submission names a different owner. Callers other than operators can compare only their own
     /// tasks. Releases before 0.3.0 do not support this call and close the connection.
+    #[rpc(CompareTasks, need = Submit, audit = None)]
     async fn compare_tasks(via: Via, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError>;
 
     /// Reports a worker's state, renews its lease and fetches work. Requires feature level 3.
+    // `audit::Recorded` also records the sync that starts a session.
+    #[rpc(WorkerSync, need = Work, audit = None, denied = describe::worker(request))]
     async fn worker_sync(via: Via, session: Session, request: SyncRequest) -> Result<SyncResponse, ApiError>;
 
     /// Lists the workers and the backlog of worker tasks. Releases before 0.3.0 do not support this call and close the connection.
+    #[rpc(Workers, need = Read, audit = None)]
     async fn workers(via: Via) -> Result<WorkerList, ApiError>;
 
     /// Pauses a task kind, or resumes it with its previous quota if `pause` is `None`. Repeating the call is safe. Releases before
     /// 0.4.0 do not support this call and close the connection.
+    #[rpc(PauseKind, need = Operate, audit = describe::pause_kind(kind, pause.as_ref()))]
     async fn pause_kind(via: Via, kind: String, pause: Option<Said>) -> Result<OperateDone, ApiError>;
 
     /// Lists the largest failure groups of all kinds, or of one kind. Releases before 0.4.0 do not support this call and close the
     /// connection.
+    #[rpc(Failures, need = Read, audit = None)]
     async fn failures(via: Via, kind: Option<String>) -> Result<FailureList, ApiError>;
 
     /// Like [`bulk`](Self::bulk), for the tasks of one failure group. The filter must list the states of the tasks. Releases before
     /// 0.4.0 do not support this call and close the connection.
+    #[rpc(BulkGroup, need = OwnTasks, audit = order.expect.map(|_| describe::bulk_group(order, scope)))]
     async fn bulk_group(via: Via, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError>;
 
     /// Waits until one of the tasks has finished, and returns the results of all finished ones. Releases before 0.3.0 do not
     /// support this call and close the connection.
+    #[rpc(Wait, need = ReadOwn, audit = None, denied = on(request.ids.iter().take(TASKS_MAX)))]
     async fn wait(via: Via, request: WaitRequest, access: ResultAccess) -> Result<WaitResponse, ApiError>;
 
     /// Lists the jobs, or only the one with this name. Releases before 0.3.0 do not support this call and close the connection.
+    #[rpc(Jobs, need = ReadJobs, audit = None, denied = on(name))]
     async fn jobs(via: Via, name: Option<JobName>) -> Result<JobList, ApiError>;
 
     /// Returns a run with the states of its steps. `id` is the ID of the run or a unique prefix. Releases before 0.3.0 do not
     /// support this call and close the connection.
+    #[rpc(Run, need = ReadOwn, audit = None, denied = on([id]))]
     async fn run(via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError>;
 
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
+    #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]
     async fn acknowledge(via: Via, id: String, said: Said) -> Result<TaskView, ApiError>;
 
     /// Lists the notification targets with their delivery states. Releases before 0.3.0 do not support this call and close the
     /// connection.
+    #[rpc(NotifyTargets, need = Operate, audit = None)]
     async fn notify_targets(via: Via) -> Result<Vec<TargetStatus>, ApiError>;
 
     /// Has the leader send a test message to a notification target, and returns a description of the receiver's response.
     /// Releases before 0.3.0 do not support this call and close the connection.
+    #[rpc(NotifyTest, need = Operate, audit = on([target]))]
     async fn notify_test(via: Via, target: String) -> Result<String, ApiError>;
 
     /// Returns the success rates and durations of archived tasks. Fails with [`ApiErrorKind::Conflict`] if the leader has no
     /// archive. Requires feature level 3.
+    #[rpc(Trends, need = ReadJobs, audit = None, denied = on(&query.name))]
     async fn trends(via: Via, query: TrendQuery) -> Result<Trends, ApiError>;
 
     /// Adopts the archived files of an earlier cluster: this cluster reads them, and deletes them under its own limits. Repeating
     /// the call is safe. Requires feature level 3.
+    #[rpc(AdoptArchive, need = Operate, audit = on([cluster]))]
     async fn adopt_archive(via: Via, cluster: ClusterId) -> Result<(), ApiError>;
 }
 

@@ -1,7 +1,7 @@
 //! Wire format between taskd's processes: ids, task descriptions and the tarpc services.
 //!
-//! The crate does no IO, and its only logic is validation. Every type is encoded with *named* fields: a newer node can add a
-//! field (with `#[serde(default)]`), and older ones still read the rest.
+//! The crate does no IO, and only validates and describes messages. Every type is encoded with *named* fields: a newer node can
+//! add a field (with `#[serde(default)]`), and older ones still read the rest.
 //!
 //! One TCP port serves everything: a connection opens with a [`Hello`](hello::Hello) that names the requested service.
 //!

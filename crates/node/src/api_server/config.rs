@@ -16,7 +16,7 @@ use vip::config::{Config, Moved};
 use vip::store::{ApplyError, ReadError, Store, StoreError};
 
 use super::ApiServer;
-use super::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+use super::forward::{CallKind, at_leader};
 use super::vips::{read_failed, store_failed};
 use crate::settler::aside;
 
@@ -106,14 +106,9 @@ impl ApiServer {
         change: ConfigChange,
     ) -> Result<Applied, ApiError> {
         self.leader_knows("apply jobs, schedules, quotas or notification targets")?;
-        at_leader!(
-            self,
-            context,
-            via,
-            Config,
-            |handle| self.change_here(&change, Some(handle)),
-            |client, context| client.config_change(context, Via::Peer, change.clone())
-        )
+        at_leader!(self, context, via, Config, config_change(change), |handle| {
+            self.change_here(&change, Some(handle))
+        })
     }
 
     /// Finds out whether a leader that was lost had committed the revision, and has the next one finish then.

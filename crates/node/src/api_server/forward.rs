@@ -1,7 +1,9 @@
 //! Calls that only the leader can answer: finds the leader or waits for one, and forwards the call.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::future::{Either, select};
 use proto::api::{ApiClient, ApiError, ApiErrorKind, Via};
 use tarpc::client::RpcError;
 use tarpc::context::Context;
@@ -21,7 +23,7 @@ const LEADERLESS_READ_MAX: Duration = Duration::from_secs(2);
 
 /// First pause before a call is sent again, after the asked node answered that it is not the leader. The pause doubles up to
 /// [`ASK_AGAIN_MAX`].
-pub(super) const ASK_AGAIN_FIRST: Duration = Duration::from_millis(2);
+const ASK_AGAIN_FIRST: Duration = Duration::from_millis(2);
 /// Upper bound on the pause before a call is sent again.
 const ASK_AGAIN_MAX: Duration = Duration::from_millis(50);
 
@@ -173,25 +175,9 @@ impl ApiServer {
         call: impl Future<Output = Result<Result<T, ApiError>, RpcError>>,
         kind: CallKind,
     ) -> Result<T, ApiError> {
-        let mut node_state = self.node_state.clone();
-        let replaced = async {
-            while node_state.leader_address().is_none_or(|leader| leader == address) {
-                node_state.changed().await;
-            }
-            tokio::time::sleep(LAST_RESPONSES).await;
-        };
-        let response = tokio::select! {
-            biased;
-            response = call => response,
-            // The response to a handover follows the change of leader.
-            () = replaced, if kind != CallKind::Lead => {
-                let replaced = "the leader was replaced before it responded";
-                return Err(match kind {
-                    // This kind makes the caller repeat the call, which is safe for reads.
-                    CallKind::Read | CallKind::Watch | CallKind::Wait => ApiError::new(ApiErrorKind::NoLeader, replaced),
-                    _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.after_a_loss())),
-                });
-            }
+        let response = match select(pin!(call), pin!(self.leader_replaced(address, kind))).await {
+            Either::Left((response, _)) => response,
+            Either::Right((error, _)) => return Err(error),
         };
         if response.is_err() {
             // A request that is stuck in the connection would block all later ones.
@@ -199,10 +185,31 @@ impl ApiServer {
         }
         relay(response, kind)
     }
+
+    /// Waits until another node has replaced the leader at `address`, and returns the error for a call that is still pending.
+    async fn leader_replaced(&self, address: &str, kind: CallKind) -> ApiError {
+        if kind == CallKind::Lead {
+            // The response to a handover follows the change of leader.
+            return std::future::pending().await;
+        }
+        let mut node_state = self.node_state.clone();
+        while node_state.leader_address().is_none_or(|leader| leader == address) {
+            node_state.changed().await;
+        }
+        tokio::time::sleep(LAST_RESPONSES).await;
+        let replaced = "the leader was replaced before it responded";
+        match kind {
+            // This kind makes the caller repeat the call, which is safe for reads.
+            CallKind::Read | CallKind::Watch | CallKind::Wait => {
+                ApiError::new(ApiErrorKind::NoLeader, replaced)
+            }
+            _ => ApiError::new(ApiErrorKind::Unknown, format!("{replaced}; {}", kind.after_a_loss())),
+        }
+    }
 }
 
 /// Returns the error for a call that found no leader and therefore changed nothing.
-pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
+fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
     let end = match kind {
         CallKind::Write => "nothing was queued or changed. Try again, or run taskd cluster status",
         CallKind::Notify => "nothing was sent. Try again, or run taskd cluster status",
@@ -220,17 +227,35 @@ pub(super) fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
     ApiError::new(ApiErrorKind::NoLeader, format!("{trouble}; {end}"))
 }
 
-/// Sleeps for `pause` and returns true if the call has time for another attempt to reach the leader. Otherwise returns false at
-/// once.
-pub(super) async fn again(context: &Context, begun: Instant, kind: CallKind, pause: &mut Duration) -> bool {
-    let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
-    let left = left.min(kind.patience().saturating_sub(begun.elapsed()));
-    if left <= *pause {
-        return false;
+/// The pauses between the attempts of one call to reach the leader.
+pub(super) struct Backoff {
+    kind: CallKind,
+    begun: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    pub(super) fn new(kind: CallKind) -> Self {
+        Self { kind, begun: Instant::now(), pause: ASK_AGAIN_FIRST }
     }
-    tokio::time::sleep(*pause).await;
-    *pause = (*pause * 2).min(ASK_AGAIN_MAX);
-    true
+
+    /// Pauses after an attempt that failed with `error`. Fails immediately if no time remains for another attempt.
+    pub(super) async fn wait(
+        &mut self,
+        server: &ApiServer,
+        context: &Context,
+        error: ApiError,
+    ) -> Result<(), ApiError> {
+        let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
+        if left.min(self.kind.patience().saturating_sub(self.begun.elapsed())) <= self.pause {
+            // During an outage, a former leader's response does not name the cause.
+            let cause = server.options.status.why_disconnected().unwrap_or(error.message);
+            return Err(nothing_done(self.kind, &cause));
+        }
+        tokio::time::sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(ASK_AGAIN_MAX);
+        Ok(())
+    }
 }
 
 fn leads(quorum: &quorum::Handle) -> bool {
@@ -250,54 +275,53 @@ pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: Call
 /// Calls a method of the leader, in this process or on another node. Calls again if the asked node answers that it does not lead,
 /// which is safe because such a node has changed nothing.
 ///
-/// `history.METHOD(…)` falls back to the archive. `METHOD(id, …), "retried"` reports that an archived task can no longer be retried.
+/// | form | on the leader |
+/// |---|---|
+/// | `METHOD(…)` | calls the dispatcher |
+/// | `history.METHOD(…)` | falls back to the archive |
+/// | `METHOD(id, …), "retried"` | reports that an archived task can no longer be retried |
+/// | `METHOD(…), CLOSURE` | passes the dispatcher's handle to the closure |
 macro_rules! at_leader {
-    ($self:ident, $context:ident, $via:ident, $need:ident, history . $method:ident ( $($arg:expr),* )) => {
+    ($self:ident, $context:ident, $via:ident, $kind:ident, history.$method:ident($($arg:expr),*)) => {
         at_leader!(
-            $self, $context, $via, $need,
-            |handle| Box::pin($self.history(handle).$method($($arg.clone()),*)),
+            $self, $context, $via, $kind, $method($($arg),*),
+            |handle| Box::pin($self.history(handle).$method($($arg.clone()),*))
+        )
+    };
+    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($id:ident $(, $arg:expr)*), $changed:literal) => {
+        at_leader!(
+            $self, $context, $via, $kind, $method($id $(, $arg)*),
+            |handle| $self.history(handle.clone()).change(&$id, $changed, handle.$method($id.clone() $(, $arg.clone())*))
+        )
+    };
+    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($($arg:expr),*)) => {
+        at_leader!($self, $context, $via, $kind, $method($($arg),*), |handle| handle.$method($($arg.clone()),*))
+    };
+    ($self:ident, $context:ident, $via:ident, $kind:ident, $method:ident($($arg:expr),*), |$handle:pat_param| $here:expr) => {
+        at_leader!(
+            $self, $context, $via, $kind, |$handle| $here,
             |client, context| client.$method(context, Via::Peer, $($arg.clone()),*)
         )
     };
     (
-        $self:ident, $context:ident, $via:ident, $need:ident,
-        $method:ident ( $id:ident $(, $arg:expr)* ), $changed:literal
-    ) => {
-        at_leader!(
-            $self, $context, $via, $need,
-            |handle| $self.history(handle.clone()).change(&$id, $changed, handle.$method($id.clone() $(, $arg.clone())*)),
-            |client, context| client.$method(context, Via::Peer, $id.clone() $(, $arg.clone())*)
-        )
-    };
-    ($self:ident, $context:ident, $via:ident, $need:ident, $method:ident ( $($arg:expr),* )) => {
-        at_leader!(
-            $self, $context, $via, $need,
-            |handle| handle.$method($($arg.clone()),*),
-            |client, context| client.$method(context, Via::Peer, $($arg.clone()),*)
-        )
-    };
-    (
-        $self:ident, $context:ident, $via:ident, $need:ident,
-        |$handle:ident| $here:expr, |$client:ident, $inner:ident| $there:expr
+        $self:ident, $context:ident, $via:ident, $kind:ident,
+        |$handle:pat_param| $here:expr, |$client:ident, $inner:ident| $there:expr
     ) => {{
-        let (begun, mut pause) = (Instant::now(), ASK_AGAIN_FIRST);
+        use $crate::api_server::forward::{Backoff, CallKind, Leader};
+        let mut backoff = Backoff::new(CallKind::$kind);
         loop {
-            let answer = match $self.leader(&$context, $via, CallKind::$need).await? {
+            let response = match $self.leader(&$context, $via, CallKind::$kind).await? {
                 Leader::Here($handle) => $here.await,
                 // An unoptimized build reserves stack space for the futures of all handlers in one frame.
                 Leader::There($client, $inner, address) => {
-                    Box::pin($self.forward(&address, $there, CallKind::$need)).await
+                    Box::pin($self.forward(&address, $there, CallKind::$kind)).await
                 }
             };
-            match answer {
+            match response {
                 Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {
-                    if !again(&$context, begun, CallKind::$need, &mut pause).await {
-                        // During an outage, a former leader's response does not name the cause.
-                        let trouble = $self.options.status.why_disconnected().unwrap_or(error.message);
-                        return Err(nothing_done(CallKind::$need, &trouble));
-                    }
+                    backoff.wait(&$self, &$context, error).await?;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }};

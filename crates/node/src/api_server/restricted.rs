@@ -16,7 +16,7 @@ use tarpc::context::Context;
 use task_spec::authorize;
 
 use super::ApiServer;
-use super::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+use super::forward::{CallKind, at_leader};
 
 type Response = Result<Box<ApiResponse>, ApiError>;
 
@@ -38,13 +38,9 @@ impl ApiServer {
         // `Via::Peer` prevents a deposed leader from forwarding the action without the permit.
         let here = || Box::pin(self.clone().execute(context, Via::Peer, Action::clone(&action)));
         if is_schedule {
-            at_leader!(self, context, via, Schedule, |_handle| here(), |client, context| {
-                client.restricted(context, Via::Peer, permit.clone(), action.clone())
-            })
+            at_leader!(self, context, via, Schedule, restricted(permit, action), |_| here())
         } else {
-            at_leader!(self, context, via, Write, |_handle| here(), |client, context| {
-                client.restricted(context, Via::Peer, permit.clone(), action.clone())
-            })
+            at_leader!(self, context, via, Write, restricted(permit, action), |_| here())
         }
     }
 

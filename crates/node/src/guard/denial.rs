@@ -1,10 +1,10 @@
 //! Explains to a caller why its role and grants do not permit a call, and how to get access.
 
 use access::{Caller, OVERFLOW_USER, Role};
-use proto::api::ApiError;
+use proto::api::{ApiError, Need};
 
 use super::gate::{Gate, Mode};
-use super::requests::{Need, Rights};
+use super::rights::{Rights, required_role};
 
 /// Returns the error for a caller whose `rights` do not meet a `need`. `is_behind_root` is true if the request may come from a
 /// proxy that runs as root.
@@ -15,7 +15,7 @@ pub(super) fn too_low(
     rights: &Rights,
     need: Need,
 ) -> ApiError {
-    let (who, role, grants, least) = (caller, rights.role, &rights.grants, need.role());
+    let (who, role, grants, least) = (caller, rights.role, &rights.grants, required_role(need));
     let mode = gate.mode();
     let remedy = match (caller, &*mode) {
         (Caller::User(_), _) if is_behind_root => {

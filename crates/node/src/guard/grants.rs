@@ -7,7 +7,7 @@ use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
 use proto::task::TaskSpec;
 
-use super::requests::Rights;
+use super::rights::Rights;
 
 /// The maximum length of a kind or key that an error message quotes, in bytes.
 const QUOTED_BYTES_MAX: usize = 80;

@@ -6,7 +6,7 @@
 //!                                   └──► audit log
 //! ```
 //!
-//! **Invariant** every call of a client passes [`Guard`], and a call without a rule in [`requests`] does not compile. Calls that
+//! **Invariant** every call of a client passes [`Guard`], and an RPC that declares no permission does not compile. Calls that
 //! another node forwards were checked there: only nodes may send them.
 //!
 //! **Invariant** a request that can start a stored task carries the caller's [permit](proto::permit) to the leader, unless the caller
@@ -16,7 +16,7 @@
 //! |---|---|
 //! | `directory` | names and groups of users |
 //! | `gate` | [`Gate`]: the rules in effect, and the user behind a connection |
-//! | `requests` | the right that each call needs |
+//! | `rights` | the roles and grants that each permission requires |
 //! | `grants` | what `work`, `submit` and `run` grants permit |
 //! | `denial` | messages for callers whose role is too low |
 //! | `server` | [`Guard`]: checks, calls, records |
@@ -29,7 +29,7 @@ mod gate;
 mod grants;
 mod metrics;
 mod redact;
-mod requests;
+mod rights;
 mod server;
 #[cfg(test)]
 mod tests;

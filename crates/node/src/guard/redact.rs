@@ -9,7 +9,7 @@ use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
 
 use super::grants::job_of;
-use super::requests::Rights;
+use super::rights::Rights;
 
 /// Text instead of an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";

@@ -10,7 +10,7 @@ use access::{Caller, Grants, Role};
 use audit::Audit;
 use client::net::Origin;
 use clock::SharedClock;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Via};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Via, failure, rejection, via};
 use proto::audit::AuditAnswer;
 use proto::permit::Permit;
 use proto::task::TaskView;
@@ -22,7 +22,7 @@ use web::{Intent, Permits, Right};
 use super::denial;
 use super::gate::{Gate, Mode};
 use super::redact::Viewer;
-use super::requests::{Need, Rights, failure, refusal};
+use super::rights::Rights;
 
 /// Serves the API to one connection. Cheap to clone: tarpc clones it for each request.
 #[derive(Clone)]
@@ -205,7 +205,7 @@ where
         let need = match intent.right {
             Right::Submit => Need::Submit,
             Right::OwnTask => Need::OwnTask,
-            Right::Wait => Need::LookOwn,
+            Right::Wait => Need::ReadOwn,
             Right::Work => Need::Work,
             Right::Operate => Need::Operate,
         };
@@ -244,7 +244,7 @@ where
 
     async fn serve(self, context: Context, mut request: ApiRequest) -> Result<ApiResponse, ServerError> {
         let mut call = None;
-        let refused = if audit::via(&request) == Via::Peer {
+        let refused = if via(&request) == Via::Peer {
             if self.connection.proven_node || *self.gate.mode() == Mode::Open {
                 return self.inner.serve(context, request).await;
             }
@@ -272,6 +272,6 @@ where
         if refused.is_forbidden() {
             self.audit.refused(&self.connection.named, &request, &refused.message);
         }
-        Ok(refusal(&request, refused))
+        Ok(rejection(&request, refused))
     }
 }

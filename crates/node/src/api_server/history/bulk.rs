@@ -3,7 +3,7 @@
 //! With `history` in its filter, a retry proceeds in pages. The first page covers the task log, and each further one covers a page of
 //! the archive. In this order, a task that is purged in the meantime is not missed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, omit, reason};
@@ -14,7 +14,7 @@ use tarpc::context::Context;
 
 use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
 use crate::api_server::ApiServer;
-use crate::api_server::forward::{ASK_AGAIN_FIRST, CallKind, Leader, again, at_leader, nothing_done};
+use crate::api_server::forward::{CallKind, at_leader};
 
 /// The time that a retry without `history` spends on counting archived tasks.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,7 +1,7 @@
 //! The checks that depend on the arguments of a call.
 
 use access::Role;
-use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Submission, Via};
+use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Submission, Via, need};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::schedule::ScheduleOrder;
 use proto::task::{TaskSpec, TaskView};
@@ -12,7 +12,7 @@ use task_spec::authorize;
 
 use super::{Bearer, Guard, Hop, mixed_up, owner};
 use crate::guard::gate::Mode;
-use crate::guard::requests::{Need, Rights, need};
+use crate::guard::rights::Rights;
 use crate::guard::{grants, redact};
 
 impl<S> Guard<S>

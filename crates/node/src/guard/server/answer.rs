@@ -6,7 +6,7 @@ use std::time::Instant;
 use access::Role;
 use proto::TaskId;
 use proto::api::{
-    ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Submitted, TaskPage, Via, Why,
+    ApiError, ApiErrorKind, ApiRequest, ApiResponse, ListFilter, Submitted, TaskPage, Via, Why, rejection,
 };
 use proto::worker::{WAIT_TASKS_MAX, WaitResponse};
 use tarpc::ServerError;
@@ -15,7 +15,7 @@ use tarpc::server::Serve;
 
 use super::{Guard, mixed_up};
 use crate::guard::redact::{self, Viewer, redact};
-use crate::guard::requests::{Rights, refusal};
+use crate::guard::rights::Rights;
 
 impl<S> Guard<S>
 where
@@ -86,8 +86,8 @@ where
                 .await?
             {
                 ApiResponse::Restricted(Ok(response)) => *response,
-                ApiResponse::Restricted(Err(error)) => refusal(&request, error),
-                _ => refusal(&request, mixed_up()),
+                ApiResponse::Restricted(Err(error)) => rejection(&request, error),
+                _ => rejection(&request, mixed_up()),
             },
         )
     }

@@ -110,7 +110,7 @@ impl Scene {
     async fn check(&self, rows: Vec<(&str, &str, Value, &str)>) {
         for (who, name, arguments, expected) in rows {
             let response = self.call(who, name, arguments.clone()).await;
-            let error = crate::guard::requests::failure(&response);
+            let error = proto::api::failure(&response);
             let is_expected = match error {
                 Some(error) => !expected.is_empty() && error.message.contains(expected),
                 None => expected.is_empty(),
