@@ -14,7 +14,8 @@ pub fn cargo() -> String {
 /// Creates a command for a program that may call cargo, [`without_package_variables`].
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    without_package_variables(&mut command);
+    // `.cargo/config.toml` sets this variable for rustc. It would also tune the Redis server of a benchmark.
+    without_package_variables(&mut command).env_remove("MALLOC_CONF");
     command
 }
 
