@@ -1,10 +1,11 @@
 //! The condition of one node, as it describes itself: its activity besides running, and the remedy. Pure.
 
+use proto::message::{UPGRADE_HINT, rejoin_error};
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
-use text::and;
+use text::{and, in_parentheses};
 
 use crate::input::{Link, Own, Service, StatusInput, TermState, Work};
-use crate::phrases::{in_brackets, name, problem_and_remedy, servers, span};
+use crate::phrases::{name, problem_and_remedy, servers, span};
 
 /// Returns advice for a coordination service that cannot be reached.
 pub(crate) fn coordination_remedy(service: &Service) -> String {
@@ -86,7 +87,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
             format!(
                 "it has been stopping for {}{}{because}; it will exit within {}",
                 span(ending.since),
-                in_brackets(&doing.join(", ")),
+                in_parentheses(&doing.join(", ")),
                 span(ending.left)
             ),
             Some(remedy.to_owned()),
@@ -100,10 +101,8 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     }
     let service = name(&input.service);
     // "No session" is implied by joining again, and the servers' states say why.
-    let news =
-        own.trouble.as_deref().map(|trouble| trouble.strip_prefix("joining again: ").unwrap_or(trouble));
-    let news = news.filter(|trouble| !trouble.starts_with("no session with"));
-    let trouble = news.map(|trouble| format!(": {trouble}")).unwrap_or_default();
+    let error = own.trouble.as_deref().and_then(rejoin_error);
+    let trouble = error.map(|trouble| format!(": {trouble}")).unwrap_or_default();
     match &input.link {
         Link::Over { why, since, tries } => {
             if let Some((problem, remedy)) = own.barrier.as_deref().map(problem_and_remedy) {
@@ -122,7 +121,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 format!(
                     "it has been trying to rejoin the cluster for {} (attempt {tries}) because {why}{}{trouble}",
                     span(*since),
-                    in_brackets(&servers(&input.service))
+                    in_parentheses(&servers(&input.service))
                 ),
                 Some(coordination_remedy(&input.service)),
             );
@@ -133,7 +132,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
                 format!(
                     "it has been disconnected from {service} for {}{}",
                     span(*since),
-                    in_brackets(&servers(&input.service))
+                    in_parentheses(&servers(&input.service))
                 ),
                 Some(coordination_remedy(&input.service)),
             );
@@ -178,7 +177,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         );
     }
     let trouble = own.trouble.as_ref().filter(|_| input.is_connected())?;
-    let (words, remedy) = match trouble.strip_suffix(": upgrade this node") {
+    let (words, remedy) = match trouble.strip_suffix(UPGRADE_HINT) {
         Some(words) => (words, Some("upgrade taskd".to_owned())),
         None => (trouble.as_str(), None),
     };
@@ -220,7 +219,7 @@ fn term_condition(input: &StatusInput) -> Option<Condition> {
                         "it is the leader (epoch {epoch}) but has been suspended for {}: {why}{}; it will \
                      resign in {} unless it recovers",
                         span(*since),
-                        in_brackets(&servers(&input.service)),
+                        in_parentheses(&servers(&input.service)),
                         span(*left)
                     ),
                     Some(coordination_remedy(&input.service)),

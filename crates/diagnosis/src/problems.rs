@@ -1,7 +1,7 @@
 //! Problems of a cluster that has a leader.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use proto::NodeId;
 use proto::level::{FIRST, names};
@@ -12,7 +12,8 @@ use text::and;
 use crate::condition::own_condition;
 use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
-use crate::members::{OPEN, TWINS, UNFIT, UNREACHABLE, sessionless};
+use crate::members::{OPEN, UNREACHABLE};
+use crate::message::{MemberNote, sessionless};
 use crate::phrases::{apart, clock_of, problem_and_remedy, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
@@ -260,7 +261,7 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
             "; repeat for the other schedules (see taskd schedule list)",
         ),
     };
-    let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(*until_ms));
+    let until = text::date_in_seconds(*until_ms);
     Finding::new(
         format!("{who} until {until} because a former leader's clock was ahead"),
         Remedy::typed(format!("taskd schedule resume {first}"), |resume| format!("{resume}{others}")),
@@ -275,7 +276,7 @@ fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     let since = span(Duration::from_millis(input.wall_ms.saturating_sub(fault.since_ms)));
     let node = &member.node;
     Some(Finding::new(
-        format!("{node} is {UNFIT} (for {since}): it {}", fault.words),
+        format!("{node} is {} (for {since}): it {}", MemberNote::Unhealthy.as_str(), fault.words),
         format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy),
     ))
 }
@@ -336,7 +337,7 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
 fn twins(members: &[MemberStatus]) -> Option<Finding> {
     let mut ids: Vec<_> = members
         .iter()
-        .filter(|member| member.note.as_deref().is_some_and(|note| note.starts_with(TWINS)))
+        .filter(|member| MemberNote::DuplicateId.is_on(member))
         .map(|member| &member.node)
         .collect();
     ids.dedup();

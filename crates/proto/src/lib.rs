@@ -1,7 +1,7 @@
 //! Wire format between taskd's processes: ids, task descriptions and the tarpc services.
 //!
-//! The crate does no IO, and its only logic is validation. Every type is encoded with *named* fields: a newer node can add a
-//! field (with `#[serde(default)]`), and older ones still read the rest.
+//! The crate does no IO, and only validates and describes messages. Every type is encoded with *named* fields: a newer node can
+//! add a field (with `#[serde(default)]`), and older ones still read the rest.
 //!
 //! One TCP port serves everything: a connection opens with a [`Hello`](hello::Hello) that names the requested service.
 //!
@@ -28,6 +28,7 @@ pub mod ids;
 pub mod job;
 pub mod leader;
 pub mod level;
+pub mod message;
 pub mod notify;
 pub mod operate;
 pub mod permit;
@@ -61,3 +62,8 @@ pub const FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The default TCP port of a node.
 pub const DEFAULT_PORT: u16 = 10601;
+
+/// Converts a duration to milliseconds, the unit of durations in messages and records. Rounds down and saturates.
+pub fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-use crate::attempt::{Control, Ended, NodeProblem, shortened};
+use crate::attempt::{Control, Ended, NodeProblem, plain_outcome, shortened};
 use crate::blocking::blocking;
 use crate::deadline::Permit;
 use crate::service::{Holds, Reports, WorkError};
@@ -184,23 +184,14 @@ impl InProcessAttempt {
             let (gap, is_alone) = (before.elapsed(), permit.borrow().is_some_and(|permit| permit.is_alone));
             left = left.saturating_sub(if is_alone { gap - suspended(gap) } else { gap });
         }
-        u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+        proto::millis(timeout)
     }
 
     /// Creates the result of successful work. On a full disk its output is lost, but the attempt still counts as successful.
     async fn succeeded(self, started_ms: u64, ended_ms: u64, output: Vec<u8>) -> Ended {
         let outcome = Outcome {
-            attempt: self.attempt,
-            end: AttemptEnd::Exited { code: 0 },
-            started_ms: Some(started_ms),
-            ended_ms,
             output_bytes: output.len() as u64,
-            checkpoint: None,
-            node_failed: false,
-            leftovers: None,
-            usage: None,
-            result: None,
-            tail: None,
+            ..plain_outcome(self.attempt, AttemptEnd::Exited { code: 0 }, Some(started_ms), ended_ms)
         };
         if output.is_empty() {
             return Ended { outcome, on_disk: None, problem: None };

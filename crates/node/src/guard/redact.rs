@@ -9,7 +9,7 @@ use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
 
 use super::grants::job_of;
-use super::requests::Rights;
+use super::rights::Rights;
 
 /// Text instead of an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";
@@ -230,8 +230,7 @@ fn schedule(schedule: &mut ScheduleView, caller: Viewer<'_>) {
     }
     spec(&mut schedule.spec.task);
     for run in &mut schedule.runs {
-        run.detail =
-            run.detail.take().filter(|detail| detail.starts_with("exit ") || detail.starts_with("signal "));
+        run.detail = run.detail.take().filter(|detail| proto::message::is_exit_status(detail));
     }
 }
 

@@ -13,9 +13,10 @@ use tokio::time;
 
 use super::Shims;
 use super::supervision::{ShimEnd, kill_all};
-use crate::attempt::{EndRequest, Ended, NodeProblem};
+use crate::attempt::{EndRequest, Ended, NodeProblem, plain_outcome};
 use crate::blocking::blocking;
-use crate::fault::{Fault, NODE_PREFIX, Owner};
+use crate::fault::{Fault, Owner};
+use crate::loss::Loss;
 use crate::shim::wire::{LastWords, OUTPUT_LOST};
 use crate::shim::{capture, tail};
 use crate::store::{self, Store};
@@ -103,22 +104,9 @@ async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd
         }
         // Only a panic leads here.
         Err(error) => {
-            let end =
-                AttemptEnd::Lost { reason: format!("{NODE_PREFIX}could not record the outcome: {error}") };
-            let started_ms = Some(now_ms);
-            Outcome {
-                attempt,
-                end,
-                started_ms,
-                ended_ms: now_ms,
-                output_bytes: 0,
-                checkpoint: None,
-                node_failed: true,
-                leftovers: None,
-                usage: None,
-                result: None,
-                tail: None,
-            }
+            let reason = Loss::NodeFault(&format!("could not record the outcome: {error}")).to_string();
+            let end = AttemptEnd::Lost { reason };
+            Outcome { node_failed: true, ..plain_outcome(attempt, end, Some(now_ms), now_ms) }
         }
     }
 }
@@ -141,17 +129,10 @@ impl ShimEnd {
             }
         };
         Outcome {
-            attempt,
-            end,
-            started_ms,
-            ended_ms: now_ms,
             output_bytes: capture::end(dir).unwrap_or(0),
-            checkpoint: None,
             node_failed,
-            leftovers: None,
-            usage: None,
-            result: None,
             tail: tail::recover(dir),
+            ..plain_outcome(attempt, end, started_ms, now_ms)
         }
     }
 }
@@ -160,7 +141,7 @@ impl ShimEnd {
 /// had written its state, so that the task's program may have started.
 fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: bool) -> (AttemptEnd, bool) {
     let of_node = |what: &str, status: String| {
-        let reason = format!("{NODE_PREFIX}{what} ({status})");
+        let reason = Loss::NodeFault(&format!("{what} ({status})")).to_string();
         (AttemptEnd::Lost { reason }, true)
     };
     match (request, status) {

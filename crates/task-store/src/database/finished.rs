@@ -145,7 +145,7 @@ impl Finished {
     /// Adds the task to the index if it is finished.
     pub(super) fn insert(&mut self, task: &Task) {
         let Some(at) = task.finished_ms else { return };
-        let failed = task.state.is_failure() || task.has_lost_result();
+        let failed = task.state().is_failure() || task.has_lost_result();
         let group = match task.spec.origin.as_deref() {
             Some(origin) => Group::Run { schedule: origin.schedule.clone(), failed },
             None if failed => Group::Failure,
@@ -285,7 +285,7 @@ impl Finished {
             }
             left = left.saturating_sub(surplus.max(1));
         }
-        let failed_before_ms = now_ms.saturating_sub(super::retention::millis(retention.failed_age));
+        let failed_before_ms = now_ms.saturating_sub(proto::millis(retention.failed_age));
         for _ in 0..limit {
             let Some(oldest) = self.failures.surplus(retention.failed_count, failed_before_ms) else { break };
             self.pass_on(oldest);
