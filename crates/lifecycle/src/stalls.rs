@@ -116,13 +116,7 @@ impl StallDetector {
     }
 
     /// Wraps a future so that this detector notices a poll that blocks. `what` names the future in messages.
-    ///
-    /// The future is boxed, so that Tokio's task code is compiled once per output type instead of once per future.
-    pub fn watch<T>(
-        &self,
-        what: &'static str,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> Watched<Pin<Box<dyn Future<Output = T> + Send>>> {
+    pub fn watch<F: Future>(&self, what: &'static str, future: F) -> Watched<F> {
         let count = Arc::new(AtomicU64::new(0));
         let seen = Seen { what, count: Arc::downgrade(&count), inside: None };
         let mut state = self.0.state();
@@ -134,7 +128,7 @@ impl StallDetector {
         }
         state.tasks.push(seen);
         drop(state);
-        Watched { future: Box::pin(future), count, stalls: self.clone() }
+        Watched { future, count, stalls: self.clone() }
     }
 
     /// Returns the future that has blocked its thread for the longest time; `None` if no future does. A future counts as blocking
