@@ -181,6 +181,9 @@ impl Driver {
         let node = &options.settings.node;
         self.publish(&found.roster, session.level);
         let listed = found.roster.get(node).filter(|own| own.peer.identity == self.local.identity());
+        if let Some(listed) = listed {
+            self.local.catch_up(listed);
+        }
         let own = listed.filter(|own| own.member == session.member && own.departure.is_none());
         let is_admitted = own.is_some_and(|own| own.is_admitted);
         if own.is_some() {

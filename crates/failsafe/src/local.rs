@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clock::LogLimiter;
-use promises::{Owner, Succession};
+use promises::{Entry, Owner, Succession};
 use proto::failsafe::Peers;
 use proto::{ClusterId, NodeId};
 
@@ -27,6 +27,8 @@ pub(crate) struct Local {
     promise: Duration,
     /// True if the file makes the next daemon wait for this daemon's promises.
     may_promise: bool,
+    /// True after a reboot, until the disk has been compared with the node's entry on the roster.
+    has_rebooted: bool,
     warnings: LogLimiter,
 }
 
@@ -54,6 +56,7 @@ impl Local {
             copy: None,
             promise: Duration::ZERO,
             may_promise: false,
+            has_rebooted: false,
             warnings,
         };
         if let Some(stored) = stored {
@@ -80,6 +83,12 @@ impl Local {
                 (self.identity, self.former) = (stored.identity, stored.former);
                 self.copy = stored.roster.filter(|_| options.is_enabled);
             }
+            Succession::Rebooted => {
+                (self.identity, self.former, self.has_rebooted) = (stored.identity, stored.former, true);
+                if options.is_enabled {
+                    self.assume_promises(options.settings.fence);
+                }
+            }
             Succession::Renamed => {
                 tracing::info!(from = %previous.node, "this node was renamed, and retains its place on the roster");
                 (self.identity, self.former) = (stored.identity, stored.former.or(Some(previous.node)));
@@ -89,6 +98,15 @@ impl Local {
                 address = previous.address,
                 "the data directory belonged to a node that may still be running; joining the roster as a new node"
             ),
+        }
+    }
+
+    /// Binds this daemon to the promises that its entry allows, if the disk may predate the settings with which they were made.
+    pub(crate) fn catch_up(&mut self, own: &Entry) {
+        let longest = Duration::from_millis(own.promise_ms);
+        let is_covered = self.handle.options().is_enabled && longest <= self.promise_max();
+        if std::mem::take(&mut self.has_rebooted) && !own.abstains && !is_covered {
+            self.assume_promises(longest);
         }
     }
 

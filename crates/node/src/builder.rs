@@ -254,7 +254,7 @@ impl Builder {
             node: config.node.id.clone(),
             address: config.node.address(),
             lock: data_dir.lock_id(),
-            machine: crate::hardware::identifiers(&config.node.address()),
+            machine: crate::hardware::identifiers(),
             has_keeper: config.coordination.embedded,
         };
         let owner = Owner { daemon, incarnation, directory: data_dir.path().to_owned() };

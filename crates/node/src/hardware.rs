@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// The `addr_assign_type` of an address that the kernel generates at every boot.
@@ -10,23 +9,18 @@ const RANDOM: &str = "1";
 
 /// Returns the MAC addresses of the machine's network adapters. Unlike the DMI UUID, they are readable without root.
 ///
-/// A container has no adapters. It is identified by its `advertised` address unless that is a host name, and otherwise by the MAC
-/// addresses of its virtual interfaces.
-pub(crate) fn identifiers(advertised: &str) -> BTreeSet<String> {
-    identifiers_in(Path::new("/sys/class/net"), advertised)
+/// A container has no adapters. It is identified by the MAC addresses of its virtual interfaces.
+pub(crate) fn identifiers() -> BTreeSet<String> {
+    identifiers_in(Path::new("/sys/class/net"))
 }
 
-fn identifiers_in(directory: &Path, advertised: &str) -> BTreeSet<String> {
+fn identifiers_in(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let interfaces: Vec<_> = entries.map(|entry| entry.path()).collect();
     let is_adapter =
         |it: &&PathBuf| it.join("device").exists() && read(it, "addr_assign_type").as_deref() != Some(RANDOM);
     let adapters: BTreeSet<_> = interfaces.iter().filter(is_adapter).filter_map(|it| mac(it)).collect();
-    match advertised.parse::<SocketAddr>() {
-        _ if !adapters.is_empty() => adapters,
-        Ok(address) => [address.ip().to_string()].into(),
-        Err(_) => interfaces.iter().filter_map(|it| mac(it)).collect(),
-    }
+    if adapters.is_empty() { interfaces.iter().filter_map(|it| mac(it)).collect() } else { adapters }
 }
 
 fn mac(interface: &Path) -> Option<String> {
@@ -53,13 +47,12 @@ mod tests {
                 fs::write(path, format!("{content}\n")).unwrap();
             }
         };
-        let found = |advertised| Vec::from_iter(identifiers_in(dir.path(), advertised));
+        let found = || Vec::from_iter(identifiers_in(dir.path()));
         add(&[("lo/address", "00:00"), ("veth/address", "02:01")]);
-        assert_eq!(found("n1:10601"), ["02:01"]);
-        assert_eq!(found("10.0.0.1:10601"), ["10.0.0.1"]);
+        assert_eq!(found(), ["02:01"]);
         add(&[("usb0/address", "02:02"), ("usb0/device", ""), ("usb0/addr_assign_type", RANDOM)]);
         add(&[("eth0/address", "0a:01"), ("eth0/device", "")]);
         add(&[("eth1/address", "0a:01"), ("eth1/device", ""), ("eth1/bonding_slave/perm_hwaddr", "0a:02")]);
-        assert_eq!(found("10.0.0.1:10601"), ["0a:01", "0a:02"]);
+        assert_eq!(found(), ["0a:01", "0a:02"]);
     }
 }

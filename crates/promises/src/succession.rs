@@ -27,6 +27,9 @@ pub struct Owner {
 pub enum Succession {
     /// The same node has restarted.
     Restarted,
+    /// The same machine has rebooted, possibly from an older image of its disk. The daemon continues the entry, but the stored copy
+    /// of the roster may be outdated, and promises may be missing from the disk.
+    Rebooted,
     /// The previous owner has stopped, and had another name. The daemon takes over its entry.
     Renamed,
     /// The directory may be a copy whose original is still in use. The daemon is a new node.
@@ -43,7 +46,7 @@ impl Owner {
         match (self.node == previous.node, has_stopped) {
             (true, true) => Succession::Restarted,
             // A host name or an IP address can move to a clone, so an address is unique only within one machine.
-            (true, false) if is_same_machine && self.address == previous.address => Succession::Restarted,
+            (true, false) if is_same_machine && self.address == previous.address => Succession::Rebooted,
             (false, true) => Succession::Renamed,
             (_, false) => Succession::Copied,
         }

@@ -199,7 +199,7 @@ fn a_daemon_continues_an_entry_only_with_evidence_that_its_owner_has_stopped() {
     let previous = owner(1, "a", Some("boot"), false);
     let rows = [
         (owner(1, "b", Some("boot"), false), Succession::Restarted),
-        (owner(1, "a", Some("reboot"), false), Succession::Restarted),
+        (owner(1, "a", Some("reboot"), false), Succession::Rebooted),
         (owner(1, "b", Some("reboot"), true), Succession::Restarted),
         (owner(1, "b", Some("reboot"), false), Succession::Copied),
         (owner(2, "b", Some("boot"), false), Succession::Renamed),
@@ -212,7 +212,7 @@ fn a_daemon_continues_an_entry_only_with_evidence_that_its_owner_has_stopped() {
     for (machine, is_same) in [("x", true), ("xyz", true), ("", true), ("xz", false), ("z", false)] {
         let machine = machine.chars().map(String::from).collect();
         let current = Owner { machine, ..owner(1, "a", Some("reboot"), false) };
-        let expected = if is_same { Succession::Restarted } else { Succession::Copied };
+        let expected = if is_same { Succession::Rebooted } else { Succession::Copied };
         assert_eq!(current.succession(&previous), expected, "{current:?}");
     }
     let unknown = owner(2, "a", None, false).succession(&owner(1, "a", None, false));

@@ -187,6 +187,29 @@ async fn a_node_that_stopped_gracefully_promises_when_it_returns_during_an_outag
 }
 
 #[tokio::test]
+async fn a_rebooted_node_trusts_neither_the_roster_nor_the_promises_on_its_disk() {
+    let mut keeper = Keeper::start().await;
+    let cluster = Cluster::on(&keeper.hosts(), 1, |config| config.set_quoted("tasks.fence_after", "5m"));
+    let mut cluster = cluster.started().await;
+    ready(&cluster, &["n1"]).await;
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    keeper.kill().await;
+    let mut image = stored(node);
+    (image["owner"]["lock"], image["promise_ms"]) = (json!("an earlier boot"), json!(0));
+    fs::write(node.data_dir.join("roster.json"), image.to_string()).unwrap();
+    node.configure(|config| config.set_quoted("tasks.fence_after", "1m")).unwrap();
+    node.spawn();
+    until("the copy is discarded", SOON, async || stored(node)["roster"].is_null().then_some(())).await;
+    assert_eq!(stored(node)["promise_ms"], 60_000);
+
+    keeper.start_again().await;
+    ready(&cluster, &["n1"]).await;
+    let current = stored(&cluster.nodes[0]);
+    assert_eq!((&current["identity"], &current["promise_ms"]), (&image["identity"], &json!(300_000)));
+}
+
+#[tokio::test]
 async fn a_slow_first_read_does_not_change_the_identity() {
     let mut cluster = Cluster::start_with(1, short_fence).await;
     ready(&cluster, &["n1"]).await;

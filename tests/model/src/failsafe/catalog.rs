@@ -10,7 +10,7 @@ impl Scenario {
     /// Returns all scenarios of a size.
     pub fn all(size: Size) -> Vec<Self> {
         let (service, attempt) = (Subject::Service, Subject::Attempt { tolerance: 0 });
-        let kinds: [(&str, Bounds); 12] = [
+        let kinds: [(&str, Bounds); 13] = [
             ("messages", messages),
             ("restarts", restarts),
             ("joining", joining),
@@ -20,6 +20,7 @@ impl Scenario {
             ("stopping", stopping),
             ("renaming", renaming),
             ("cloning", cloning),
+            ("reverting", reverting),
             ("replacing", replacing),
             ("returning", returning),
             ("restoring", restoring),
@@ -272,6 +273,18 @@ fn cloning(name: String, subject: Subject, size: Size) -> Scenario {
             .with_replacements(&[2])
             .faults(3, ALL, &[Expire, Crash, Stop, Start])
             .goals(&[Goal::Rejected, Goal::NewNodeTakesOver]),
+    }
+}
+
+/// A machine boots from an image of its disk that predates its promises and the admission of a third node.
+fn reverting(name: String, subject: Subject, size: Size) -> Scenario {
+    let scenario = Scenario::new(name, subject, 2, &[1, 2])
+        .events(&[0], &[Round])
+        .events(&[1, 2], &[Start, Sync])
+        .goals(&[Goal::NewNodeTakesOver]);
+    match size {
+        Size::Small => scenario.faults(1, &[1], &[Revert]),
+        Size::Large => scenario.events(&[0], &[Start, Sync]).faults(2, &[0, 1], &[Revert, Crash, Expire]),
     }
 }
 

@@ -32,6 +32,7 @@ pub(super) enum Event {
     StartAs(usize, usize),
     Switch(usize),
     PowerOff(usize),
+    Revert(usize),
     Wipe(usize),
     CopyDisk(usize, usize),
     /// The second number is a name.
@@ -65,6 +66,9 @@ impl fmt::Display for Event {
             Self::StartAs(machine, name) => (machine, "starts as n", Some(name)),
             Self::Switch(machine) => (machine, "starts with coordination.failsafe toggled", None),
             Self::PowerOff(machine) => (machine, "loses power", None),
+            Self::Revert(machine) => {
+                (machine, "loses power and returns to the first image of its disk", None)
+            }
             Self::Wipe(machine) => (machine, "crashes and loses its data directory", None),
             Self::CopyDisk(machine, original) => {
                 (machine, "receives a copy of the disk of m", Some(original))

@@ -5,7 +5,7 @@ use promises::Succession;
 use super::event::NODES;
 use super::rules::{Edit, History, NO_NODES};
 use super::scenario::Bug;
-use super::world::{Cluster, Node, Stepper};
+use super::world::{Cluster, Node, Stepper, World};
 
 /// The time within which the nodes of a replaced cluster notice the restore, in ticks.
 const RESTORE_DELAY: u8 = 2;
@@ -53,6 +53,7 @@ impl Stepper<'_> {
         };
         match succession {
             Succession::Restarted => {}
+            Succession::Rebooted => node.must_wait |= node.is_enabled && !self.has(Bug::NoRebootWait),
             Succession::Renamed => node.former = node.former.or(Some(node.name)),
             Succession::Copied => {
                 (node.identity, node.former) = (node.next_identity, None);
@@ -67,7 +68,8 @@ impl Stepper<'_> {
             node.history.assumed = Some(0);
         }
         self.world.nodes[index] = node;
-        let has_copy = node.is_enabled && succession == Succession::Restarted;
+        let is_trusted = succession == Succession::Rebooted && self.has(Bug::TrustedImage);
+        let has_copy = node.is_enabled && (succession == Succession::Restarted || is_trusted);
         self.set_copy(index, if has_copy { node.history.copy } else { NO_NODES });
         Some(())
     }
@@ -85,6 +87,14 @@ impl Stepper<'_> {
         if index == 0 {
             self.world.attempt = 0;
         }
+    }
+
+    /// Powers a machine off, and restores the disk that a graceful stop would have left in the first state.
+    pub(super) fn revert(&mut self, index: usize) {
+        self.power_off(index);
+        let image = World::new(self.scenario, &self.rules).nodes[index];
+        let node = &mut self.world.nodes[index];
+        (node.identity, node.history.copy, node.must_wait) = (image.identity, image.history.copy, false);
     }
 
     /// Ends the daemon and deletes its data directory.

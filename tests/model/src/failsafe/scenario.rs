@@ -83,6 +83,10 @@ pub enum Bug {
     TrustedCopy,
     /// A clone with the name and the advertised address of its original counts as a restart.
     TrustedAddress,
+    /// A rebooted node promises with the copy of the roster on its disk.
+    TrustedImage,
+    /// A rebooted node waits only for the promises that its disk records.
+    NoRebootWait,
     /// A node replaces the last admitted one without `taskd node release`.
     ReplacedLastNode,
     /// A node replaces a member that has its name.

@@ -212,6 +212,7 @@ impl Stepper<'_> {
             Event::StartAs(node, name) => self.start(node, name)?,
             Event::Switch(node) => self.switch(node)?,
             Event::PowerOff(node) => self.power_off(node),
+            Event::Revert(node) => self.revert(node),
             Event::Wipe(node) => self.wipe(node)?,
             Event::CopyDisk(node, original) => self.copy_disk(node, original)?,
             Event::Forget(witness, name) => self.forget(witness, name)?,
