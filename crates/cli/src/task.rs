@@ -249,6 +249,7 @@ fn attempt(spec: &TaskSpec, attempt: &Attempt) -> (Tone, Vec<String>) {
     let tone = match &attempt.end {
         None => Tone::Busy,
         Some(end) if end.is_success() => Tone::Good,
+        Some(end) if proto::message::is_snoozed(end) => Tone::Plain,
         Some(_) => Tone::Bad,
     };
     let mut end = attempt.end.as_ref().map_or_else(|| "running".to_owned(), |end| view::outcome(spec, end));

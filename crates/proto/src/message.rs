@@ -16,6 +16,8 @@ pub const NO_SESSION: &str = "no session with ZooKeeper";
 pub const REJOINING: &str = "joining again: ";
 /// The end of an error that reports data of a later release.
 pub const UPGRADE_HINT: &str = ": upgrade this node";
+/// The message of an attempt whose handler postponed its task. The released formats store such an attempt as failed.
+pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
 pub(crate) const EXIT: &str = "exit ";
 pub(crate) const SIGNAL: &str = "signal ";
 
@@ -42,6 +44,11 @@ impl ErrorCause {
 /// Returns an error with the cause [`ErrorCause::UnknownTask`].
 pub fn task_not_found(id: impl fmt::Display) -> ApiError {
     ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found"))
+}
+
+/// Returns true if the attempt's handler postponed its task, which is not a failure.
+pub fn is_snoozed(end: &crate::task::AttemptEnd) -> bool {
+    matches!(end, crate::task::AttemptEnd::Failed { message } if message == SNOOZED)
 }
 
 /// Returns true if a printed [`AttemptEnd`](crate::task::AttemptEnd) is an exit code or a signal, and thus quotes nothing.

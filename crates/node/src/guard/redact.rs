@@ -185,7 +185,7 @@ fn run(run: &mut RunView, caller: Viewer<'_>) {
 
 /// Returns the part of an attempt's outcome that the task or its worker has written.
 fn private_text(attempt: &mut Attempt, is_on_worker: bool) -> Option<&mut String> {
-    match attempt.end.as_mut()? {
+    match attempt.end.as_mut().filter(|end| !proto::message::is_snoozed(end))? {
         AttemptEnd::Failed { message } | AttemptEnd::Refused { message } => Some(message),
         AttemptEnd::Lost { reason } if is_on_worker => Some(reason),
         _ => None,

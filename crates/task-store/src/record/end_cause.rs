@@ -28,7 +28,7 @@ impl EndCause {
             Self::NodeStopped => NODE_STOPPED,
             Self::LostByWorker => "the worker lost the attempt",
             Self::ReleasedByWorker => "the worker released the attempt",
-            Self::Snoozed => "snoozed; does not count toward the attempt limit",
+            Self::Snoozed => proto::message::SNOOZED,
             Self::PayloadMissing => "the payload is no longer in the task log",
         }
     }
@@ -73,7 +73,7 @@ mod tests {
             (NodeStopped, "lost: the node was stopped: x"),
             (LostByWorker, "lost: the worker lost the attempt: x"),
             (ReleasedByWorker, "lost: the worker released the attempt: x"),
-            (Snoozed, "failed: snoozed; does not count toward the attempt limit"),
+            (Snoozed, "snoozed; does not count toward the attempt limit"),
             (PayloadMissing, "failed permanently: the payload is no longer in the task log"),
         ] {
             let end = cause.to_end(Some("x"));

@@ -145,7 +145,9 @@ fn reason(end: &AttemptEnd) -> Cow<'static, str> {
         AttemptEnd::TimedOut => "timed out".into(),
         AttemptEnd::NoProgress { .. } => "no progress reported".into(),
         AttemptEnd::Cancelled => "terminated".into(),
-        _ if let Some(cause @ EndCause::LostByWorker) = EndCause::of(end) => cause.as_str().into(),
+        _ if let Some(cause @ (EndCause::LostByWorker | EndCause::Snoozed)) = EndCause::of(end) => {
+            cause.as_str().into()
+        }
         AttemptEnd::Lost { reason } => reason.clone().into(),
         AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. } => "see taskd task why for the error".into(),
     }
