@@ -16,6 +16,7 @@
 //! | `site` | [`Site`]: encryption for browsers, which have no certificate |
 //! | `session` | [`Session`]: an encrypted connection that ends when its other end is not accepted any more |
 //! | `ensemble` | whom ZooKeeper's servers may prove to be |
+//! | [`outbound`] | connections to HTTP and mail servers outside the cluster |
 //! | `alert` | messages for TLS errors |
 
 mod alert;
@@ -23,6 +24,7 @@ mod credentials;
 mod ensemble;
 mod files;
 mod handle;
+pub mod outbound;
 mod session;
 mod site;
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(super) async fn send(
     };
     let request =
         request(&url, token.as_deref(), body).map_err(|error| format!("invalid request: {error}"))?;
-    let stream = TokioIo::new(connect::open(&url, ca).await?);
+    let stream = TokioIo::new(connect::open(&url, ca).await?.0);
     let broken = |error: hyper::Error| format!("no valid HTTP response: {}", text::with_causes(&error));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(broken)?;
     let mut exchange = pin!(async {

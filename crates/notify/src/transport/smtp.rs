@@ -57,8 +57,8 @@ pub(super) async fn send(
 }
 
 async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, String> {
-    let stream = connect::open(&mail.server, ca).await?;
-    let client = match stream.local.ip() {
+    let (stream, local) = connect::open(&mail.server, ca).await?;
+    let client = match local.ip() {
         IpAddr::V4(address) => ClientId::Ipv4(address),
         IpAddr::V6(address) => ClientId::Ipv6(address),
     };
@@ -74,7 +74,7 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
     }
     let failed = |error: Error| describe("STARTTLS", &error);
     let mut tls = TlsParameters::builder(mail.server.host.clone()).certificate_store(CertificateStore::None);
-    for root in connect::roots(ca).await? {
+    for root in connect::trust(ca).await?.roots.iter() {
         tls = tls.add_root_certificate(Certificate::from_der(root.to_vec()).map_err(failed)?);
     }
     connection.starttls(tls.build_rustls().map_err(failed)?, &client).await.map_err(failed)?;
