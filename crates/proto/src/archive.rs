@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::transfer::{Backlog, Batch, BatchId, FinishedTask, OutputBacklog, OutputPiece};
+pub use self::transfer::{Backlog, Batch, BatchId, FinishedTask, Identity, OutputBacklog, OutputPiece};
 use crate::ClusterId;
 
 /// The maximum number of series in [`Trends`].

@@ -23,6 +23,21 @@ pub struct Backlog {
     pub gap: Option<Gap>,
     /// The clusters from whose snapshots this cluster was restored, oldest first.
     pub predecessors: Vec<ClusterId>,
+    /// The archives that leaders have used, one for each recent location.
+    pub identities: Vec<Identity>,
+    /// Whether any leader has formed a batch. This shows that an archive exists even if release 0.3 recorded no identity.
+    pub has_archived: bool,
+}
+
+/// The archive that belongs at a location, as the task log records it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// The directory, or the bucket with its endpoint.
+    pub location: String,
+    /// The cluster that opened the archive. It differs from the present one after the restore of a snapshot.
+    pub cluster: ClusterId,
+    /// The ID in `cluster.json`. Not set for an archive that is part of a node's data directory, where each node has its own.
+    pub id: Option<String>,
 }
 
 /// The identity of a [`Batch`], from which the names of its files are derived. It is committed before the batch is returned.

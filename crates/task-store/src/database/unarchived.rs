@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use proto::archive::{Backlog, BatchId, Gap};
+use proto::archive::{Backlog, BatchId, Gap, Identity};
 use proto::{ClusterId, Epoch, TaskId};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,10 @@ const PREDECESSORS_MAX: usize = 16;
 const HEADROOM_SHARE: u64 = 8;
 /// The name of the entry.
 const ENTRY: &str = "progress";
+/// The name of the entry with the identities. It is separate because a 0.3 leader drops unknown fields, but keeps unknown entries.
+const IDENTITIES: &str = "identities";
+/// The number of locations whose identities are stored. Leaders alternate between locations during a rolling change.
+const IDENTITIES_MAX: usize = 8;
 
 /// The stored progress of archiving.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -251,7 +255,18 @@ impl Database {
             is_urgent: open.is_some() || is_full || is_awaited || backlog.numbered(0..=0).next().is_some(),
             gap: gap.map(|gap| proto::archive::merge_gaps(gap, reported)).or(reported),
             predecessors: predecessors.clone(),
+            identities: self.entry(Owner::Archive, IDENTITIES).unwrap_or_default(),
+            has_archived: backlog.progress.through > 0 || open.is_some(),
         })
+    }
+
+    /// Records the archive at a location, in place of any earlier one. Requires level 3.
+    pub fn identify_archive(&mut self, identity: Identity) {
+        let mut identities: Vec<Identity> = self.entry(Owner::Archive, IDENTITIES).unwrap_or_default();
+        identities.retain(|known| known.location != identity.location);
+        identities.push(identity);
+        identities.drain(..identities.len().saturating_sub(IDENTITIES_MAX));
+        self.put_entry(Owner::Archive, IDENTITIES, &identities);
     }
 
     /// Returns the open batch, and forms one first if there is none. Returns `None` if nothing waits for the archive. The caller
@@ -281,6 +296,22 @@ impl Database {
         backlog.progress.open = Some(OpenBatch { id, last, gap: backlog.progress.gap.take() });
         self.save_progress();
         Some(())
+    }
+
+    /// Counts the tasks of the open batch that the storage has rejected in the gap. The batch must be confirmed next.
+    pub fn exclude_from_batch(&mut self, id: BatchId, rejected: &[TaskId]) {
+        let Some(backlog) = self.unarchived.as_deref_mut() else { return };
+        let Some(open) = backlog.progress.open.filter(|open| open.id == id) else { return };
+        for id in rejected {
+            // A task that has changed in the meantime belongs to a later batch.
+            if let Some(task) = self.tasks.get(id.as_u128())
+                && (1..=open.last).contains(&task.archive)
+                && let Some(end) = purgeable(task)
+            {
+                backlog.purged(task, task.finished_ms.unwrap_or(self.wall_ms));
+                self.finished.archived(end);
+            }
+        }
     }
 
     /// Records that a batch is in the archive, so that retention can purge its tasks. Does nothing unless it is the open batch.
