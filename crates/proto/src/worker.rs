@@ -250,6 +250,9 @@ pub struct WorkerStart {
     /// True if the attempt must not share its process with another one. Not set by releases before 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolate: Option<bool>,
+    /// True if the task holds a lock or counts toward a concurrency limit. Not set by releases before 0.4.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked: bool,
     /// The failed task, if this task is its callback. `payload` is then that task's payload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<TaskResult>>,
