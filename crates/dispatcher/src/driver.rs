@@ -1,6 +1,7 @@
 //! The owner loop, which alone touches the core. It never awaits a call or a commit inline: results come back as events. Replies,
 //! starts and questions wait for the commit of everything that was decided before them.
 
+mod admission;
 mod batching;
 mod bulk;
 mod commits;
@@ -37,17 +38,19 @@ use tokio_util::sync::CancellationToken;
 use self::batching::Batch;
 use self::bulk::Bulks;
 use self::commits::{Group, Release, first};
-use self::events::{Submissions, refuse};
+use self::events::Submissions;
 use self::progress::Progress;
 use self::purging::Purging;
 use self::workers::Syncs;
 use crate::changes::Journal;
 use crate::clients::{Clients, QueryFailure};
 use crate::core::Core;
-use crate::event::{Event, Reply, SyncReply, WaitReply, not_leading};
+use crate::event::{Reply, SyncReply, WaitReply, not_leading};
 use crate::metrics::Metrics;
 use crate::storage::{Authority, BodyFailure, Failure, Log};
 use crate::watch::Watchers;
+
+pub(crate) use self::admission::{Class, Event};
 
 /// Capacity of the channel for requests. If it is full, callers wait until there is room.
 pub(crate) const EVENTS_MAX: usize = 4_096;
@@ -121,8 +124,8 @@ pub(crate) struct Parts {
 
 /// State of the owner loop, the one place where the dispatcher's state is changed.
 pub(crate) struct Driver {
-    core: Core,
-    parts: Parts,
+    pub(crate) core: Core,
+    pub(crate) parts: Parts,
     log_failure: watch::Receiver<Option<Failure>>,
     /// Changes that have yet to be handed to the log, split into appends.
     unwritten: VecDeque<Vec<Change>>,
@@ -140,7 +143,7 @@ pub(crate) struct Driver {
     syncs: Syncs,
     postponed: Batch<(Box<WorkerSync>, SyncReply)>,
     bulks: Bulks,
-    journal: Journal<Reply<Result<Changes, ApiError>>>,
+    pub(crate) journal: Journal<Reply<Result<Changes, ApiError>>>,
     failures: FailureLog,
     /// The reason why ZooKeeper takes no writes at the moment, if that is so. Meanwhile changes are refused, and reads are
     /// answered at once.
@@ -317,7 +320,7 @@ impl Driver {
             more(&mut self.parts.events, taken);
         }
         let now = self.now();
-        let has_outcomes = reported.iter().any(|event| matches!(event, Event::Outcomes(..)));
+        let has_outcomes = reported.iter().any(|event| event.class == Class::Outcomes);
         // Like a tick, the purge precedes the events, so that it sees no task that they finish.
         if has_outcomes && !self.broken && self.parts.lease.holds() && self.purging.report() {
             self.purged_ms = now.wall_ms;
@@ -506,7 +509,7 @@ impl Driver {
         for line in [&mut self.parts.reports, &mut self.parts.events] {
             line.close();
             while let Ok(event) = line.try_recv() {
-                refuse(&self.parts.node, event);
+                event.reject(not_leading(&self.parts.node));
             }
         }
         if !self.broken {

@@ -9,10 +9,12 @@ mod workers;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use failpoints::Bug;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::Workload;
+use proto::failures::GroupScope;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::permit::Permit;
@@ -21,14 +23,16 @@ use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, S
 use proto::status::{FenceStatus, LogStatus};
 use proto::task::{TaskSpec, TaskState, TaskView};
 use proto::{AttemptId, NodeId, TaskId};
-use task_engine::Unmet;
+use task_engine::{InView, Incomplete, Now, Unmet};
 use task_store::{Fingerprint, unique_key};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use crate::changes::{Entry, FeedEvent};
 use crate::clients::Clients;
 use crate::core::{Configuration, Examined, Gauges, Located, RunnerSeen, Step};
-use crate::event::{Event, not_leading};
+use crate::driver::{Class, Driver, Event};
+use crate::event::{Reply, not_leading};
 use crate::storage::Log;
 
 /// Time limit for the dispatcher's answer to a request.
@@ -76,6 +80,13 @@ enum CallFailure {
     Unanswered,
 }
 
+type Respond<T> = fn(&mut Driver, Reply<T>, T);
+
+/// Responds without waiting for a commit.
+fn immediately<T>(_: &mut Driver, reply: Reply<T>, response: T) {
+    let _ = reply.send(response);
+}
+
 impl Handle {
     async fn call<T>(
         &self,
@@ -94,11 +105,14 @@ impl Handle {
         }
     }
 
-    async fn ask<T>(
+    /// Runs a handler that sends its own response.
+    async fn ask<T: Send + 'static>(
         &self,
+        class: Class,
         within: Duration,
-        event: impl FnOnce(oneshot::Sender<Result<T, ApiError>>) -> Event,
+        run: impl FnOnce(&mut Driver, Now, Reply<Result<T, ApiError>>) + Send + 'static,
     ) -> Result<T, ApiError> {
+        let event = |reply| Event::with_reply(class, reply, run);
         self.call(&self.events, within, event).await.unwrap_or_else(|failure| {
             Err(match failure {
                 CallFailure::NotTaken => not_leading(&self.node),
@@ -109,6 +123,47 @@ impl Handle {
                 ),
             })
         })
+    }
+
+    /// Runs a handler, and passes its result to `respond`, which decides when the caller receives it.
+    async fn execute<T: Send + 'static>(
+        &self,
+        class: Class,
+        respond: Respond<Result<T, ApiError>>,
+        run: impl FnOnce(&mut Driver, Now) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.ask(class, CALL_DEADLINE, move |driver, now, reply| {
+            let result = run(driver, now);
+            respond(driver, reply, result);
+        })
+        .await
+    }
+
+    /// Reads the state, and returns when everything that was read has committed; see [`Driver::tell`].
+    async fn query<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut Driver, Now) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.execute(Class::Any, Driver::tell, run).await
+    }
+
+    /// Changes the state, and returns when the change has committed; see [`Driver::acknowledge`].
+    async fn change<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut Driver, Now) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.execute(Class::Change, Driver::acknowledge, run).await
+    }
+
+    /// Waits until `kib` fit within [`SUBMISSIONS_KIB_MAX`]. Returns the reservation and the rest of the time limit.
+    async fn reserve(&self, kib: u32, verb: &str) -> Result<(OwnedSemaphorePermit, Duration), ApiError> {
+        let deadline = Instant::now() + CALL_DEADLINE;
+        let Ok(Ok(room)) = timeout_at(deadline, Arc::clone(&self.submissions).acquire_many_owned(kib)).await
+        else {
+            let message = format!("the task log is overloaded; nothing was {verb}. Try again later");
+            return Err(ApiError::new(ApiErrorKind::Full, message));
+        };
+        Ok((room, deadline.saturating_duration_since(Instant::now())))
     }
 
     /// Returns a handle whose retries and schedule changes start only the tasks that `permit` covers. `None` covers all tasks.
@@ -123,18 +178,9 @@ impl Handle {
     /// With [`ApiErrorKind::NoLeader`] or [`ApiErrorKind::Full`], no task was queued. With [`ApiErrorKind::Unknown`], the tasks
     /// may have been queued. To find out, submit the tasks again with the same ids; this never creates a second task.
     pub async fn submit(&self, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
-        let deadline = Instant::now() + CALL_DEADLINE;
-        let waiting = Arc::clone(&self.submissions).acquire_many_owned(share(&tasks));
-        match timeout_at(deadline, waiting).await {
-            Ok(Ok(room)) => {
-                let left = deadline.saturating_duration_since(Instant::now());
-                self.ask(left, |reply| Event::Submit(tasks, room, reply)).await
-            }
-            _ => Err(ApiError::new(
-                ApiErrorKind::Full,
-                "the task log is overloaded; nothing was queued. Try again later",
-            )),
-        }
+        let (room, left) = self.reserve(share(&tasks), "queued").await?;
+        let class = Class::Submit(tasks.len());
+        self.ask(class, left, move |driver, now, reply| driver.submit(now, tasks, room, reply)).await
     }
 
     /// Returns one task. `id` may be abbreviated as long as it fits only one task. A large payload is empty after the task has
@@ -143,8 +189,13 @@ impl Handle {
     /// # Errors
     /// No task or several tasks match `id`, or this node is not the leader.
     pub async fn show(&self, id: String) -> Result<TaskView, ApiError> {
-        let view = self.ask(CALL_DEADLINE, |reply| Event::Show(id, reply)).await?;
-        crate::bodies::read_view(view, &self.log).await
+        let view = self.query(move |driver, _| {
+            let Incomplete { response, mut bodies } = driver.core.engine.show(&id)?;
+            let response = driver.as_recorded(response);
+            bodies.retain(|(position, _)| *position == InView::Payload || response.state.is_final());
+            Ok(Incomplete { response, bodies })
+        });
+        crate::bodies::read_view(view.await?, &self.log).await
     }
 
     /// Returns whether each submission differs from the existing task with its ID, or `None` where that is unknown.
@@ -161,9 +212,12 @@ impl Handle {
         let unnamed = tasks
             .iter()
             .map(|task| (task.id, Fingerprint::of(&TaskSpec { name: None, ..task.spec.clone() })));
-        let fingerprints =
+        let fingerprints: Vec<_> =
             tasks.iter().map(|task| (task.id, Fingerprint::of(&task.spec))).chain(unnamed).collect();
-        let mut results = self.ask(CALL_DEADLINE, |reply| Event::Compare(fingerprints, reply)).await?;
+        let results = self.query(move |driver, _| {
+            Ok(fingerprints.into_iter().map(|(id, task)| driver.core.db().differs(id, task)).collect())
+        });
+        let mut results: Vec<Option<bool>> = results.await?;
         let unnamed = results.split_off(tasks.len());
         // A unique task is expected to differ from the submissions that were merged into it.
         let is_comparable = |task: &Submission| unique_key(&task.spec).is_none();
@@ -181,7 +235,12 @@ impl Handle {
     /// # Errors
     /// The filter's cursor is malformed, or this node is not the leader.
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::List(filter, reply)).await
+        self.query(move |driver, _| {
+            let mut page = driver.core.db().list(&filter)?;
+            page.tasks = page.tasks.into_iter().map(|view| driver.as_recorded(view)).collect();
+            Ok(page)
+        })
+        .await
     }
 
     /// Explains why a task is in its present state, for example what it waits for.
@@ -189,7 +248,10 @@ impl Handle {
     /// # Errors
     /// See [`show`](Self::show).
     pub async fn why(&self, id: String) -> Result<Why, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Why(id, reply)).await
+        self.query(move |driver, now| {
+            Ok(driver.core.why(now, driver.core.db().find(&id)?, !driver.parts.lease.holds()))
+        })
+        .await
     }
 
     /// Cancels a task. Returns the task once the cancellation is stored durably.
@@ -198,7 +260,8 @@ impl Handle {
     /// The task has already finished in another way, or there is one of the errors of [`show`](Self::show). With
     /// [`ApiErrorKind::Unknown`], the task may have been cancelled.
     pub async fn cancel(&self, id: String) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Cancel(id, reply)).await
+        self.execute(Class::Change, Driver::reply, move |driver, now| driver.core.engine.cancel(now, &id))
+            .await
     }
 
     /// Queues a task again that has finished without success.
@@ -207,7 +270,12 @@ impl Handle {
     /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one of
     /// the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
     pub async fn retry(&self, id: String) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Retry(id, self.permit.clone(), reply)).await
+        let permit = self.permit.clone();
+        self.execute(Class::Change, Driver::reply, move |driver, now| {
+            driver.core.engine.authorize_retry(permit.as_deref(), &id)?;
+            driver.core.retry(now, &id)
+        })
+        .await
     }
 
     /// Queues a task again that has finished without success, together with all tasks that were cancelled because they depend on
@@ -216,9 +284,7 @@ impl Handle {
     /// # Errors
     /// There is nothing to queue, there are too many tasks, or there is one of the errors of [`retry`](Self::retry).
     pub async fn retry_with_dependents(&self, id: String) -> Result<Vec<TaskId>, ApiError> {
-        let (unmet, permit) = (Unmet::Reject, self.permit.clone());
-        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents: true, unmet, permit, reply })
-            .await
+        self.requeue(id, true, Unmet::Reject).await
     }
 
     /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's id, followed by those of
@@ -231,8 +297,15 @@ impl Handle {
         id: String,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, ApiError> {
-        let (unmet, permit) = (Unmet::Ignore, self.permit.clone());
-        self.ask(CALL_DEADLINE, |reply| Event::Requeue { id, with_dependents, unmet, permit, reply }).await
+        self.requeue(id, with_dependents, Unmet::Ignore).await
+    }
+
+    async fn requeue(&self, id: String, dependents: bool, unmet: Unmet) -> Result<Vec<TaskId>, ApiError> {
+        let permit = self.permit.clone();
+        self.execute(Class::Change, Driver::reply, move |driver, now| {
+            driver.core.requeue(now, &id, dependents, unmet, permit.as_deref())
+        })
+        .await
     }
 
     /// Waits until one of the tasks has changed since the given revision, or has finished. The wait ends after `patience`, and
@@ -246,7 +319,10 @@ impl Handle {
         patience: Duration,
     ) -> Result<Vec<TaskView>, ApiError> {
         let patience = patience.min(PATIENCE_MAX);
-        self.ask(patience + CALL_DEADLINE, |reply| Event::Watch(tasks, patience, reply)).await
+        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
+            driver.watch(now, tasks, patience, reply)
+        })
+        .await
     }
 
     /// Returns the changes after the one with the id `after`, or the newest ones that are remembered. If there are none yet, waits
@@ -256,13 +332,17 @@ impl Handle {
     /// Too many callers are waiting, or this node is not the leader.
     pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, ApiError> {
         let patience = patience.min(PATIENCE_MAX);
-        self.ask(patience + CALL_DEADLINE, |reply| Event::Changes(after, patience, reply)).await
+        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
+            driver.follow(now, after.as_deref(), patience, reply)
+        })
+        .await
     }
 
     /// Adds the move of a virtual IP to the feed of changes. `words` is a sentence, and `at_ms` its Unix time in milliseconds. If the
     /// dispatcher is overloaded, the move is left out.
     pub fn vip_moved(&self, at_ms: u64, node: NodeId, words: String) {
-        let _ = self.events.try_send(Event::VipMoved(at_ms, node, words));
+        let entry = Entry { at_ms, news: FeedEvent::Vip(node, words) };
+        let _ = self.events.try_send(Event::new(Class::Any, move |driver, _| driver.journal.add([entry])));
     }
 
     /// Cancels or retries all tasks that match a filter, or only counts them. Returns once all changes are stored durably.
@@ -271,10 +351,7 @@ impl Handle {
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
     /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| {
-            Event::Bulk(Box::new(order), Unmet::Reject, None, self.permit.clone(), reply)
-        })
-        .await
+        self.run_bulk(order, Unmet::Reject, None).await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
@@ -282,8 +359,18 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
-        self.ask(BULK_DEADLINE, |reply| {
-            Event::Bulk(Box::new(order), Unmet::Ignore, None, self.permit.clone(), reply)
+        self.run_bulk(order, Unmet::Ignore, None).await
+    }
+
+    async fn run_bulk(
+        &self,
+        order: BulkOrder,
+        unmet: Unmet,
+        scope: Option<GroupScope>,
+    ) -> Result<BulkDone, ApiError> {
+        let permit = self.permit.clone();
+        self.ask(Class::Change, BULK_DEADLINE, move |driver, now, reply| {
+            driver.take_bulk(now, order, unmet, scope, permit, reply);
         })
         .await
     }
@@ -294,22 +381,21 @@ impl Handle {
     /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
     /// It can safely be sent again with the same ids.
     pub async fn schedule_order(&self, order: ScheduleOrder) -> Result<ScheduleDone, ApiError> {
-        let deadline = Instant::now() + CALL_DEADLINE;
         let bytes = match &order {
             ScheduleOrder::Add { spec, .. } => spec_bytes(&spec.task),
             _ => 0,
         };
-        let waiting = Arc::clone(&self.submissions).acquire_many_owned(kib(bytes));
-        match timeout_at(deadline, waiting).await {
-            Ok(Ok(room)) => {
-                let left = deadline.saturating_duration_since(Instant::now());
-                self.ask(left, |reply| Event::ScheduleOrder(order, self.permit.clone(), room, reply)).await
-            }
-            _ => Err(ApiError::new(
-                ApiErrorKind::Full,
-                "the task log is overloaded; nothing was changed. Try again later",
-            )),
-        }
+        let (reservation, left) = self.reserve(kib(bytes), "changed").await?;
+        let permit = self.permit.clone();
+        self.ask(Class::Change, left, move |driver, now, reply| {
+            let done = driver.with_room(|core, room| {
+                core.authorize_schedule_order(permit.as_deref(), &order)?;
+                core.schedule_order(now, order, room)
+            });
+            driver.acknowledge(reply, done);
+            drop(reservation);
+        })
+        .await
     }
 
     /// Returns one schedule.
@@ -317,7 +403,7 @@ impl Handle {
     /// # Errors
     /// There is no schedule with this name, or this node is not the leader.
     pub async fn schedule(&self, name: ScheduleName) -> Result<ScheduleView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Schedule(name, reply)).await
+        self.query(move |driver, now| driver.core.schedule_view(now, &name)).await
     }
 
     /// Returns a page of schedules in the order of their names. The page starts after the name `after`, or with the first
@@ -326,7 +412,7 @@ impl Handle {
     /// # Errors
     /// This node is not the leader.
     pub async fn schedules(&self, after: Option<ScheduleName>) -> Result<SchedulePage, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Schedules(after, reply)).await
+        self.query(move |driver, now| Ok(driver.core.schedule_page(now, after.as_ref()))).await
     }
 
     /// Carries out an operator's order, such as draining a node or setting a quota. Returns once the change is stored durably.
@@ -335,7 +421,7 @@ impl Handle {
     /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
     /// It can safely be sent again.
     pub async fn operate(&self, order: OperateOrder) -> Result<OperateDone, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Operate(Box::new(order), reply)).await
+        self.change(move |driver, now| driver.core.operate(now, order)).await
     }
 
     /// Gives up all attempts on a node that an operator has powered off. Returns once that is stored durably.
@@ -344,7 +430,7 @@ impl Handle {
     /// The node is a member or sends heartbeats, or this node is not the leader. With [`ApiErrorKind::Unknown`], the attempts may
     /// have been given up. The request can safely be sent again.
     pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::ReleaseNode(node, reply)).await
+        self.change(move |driver, now| driver.core.engine.release_node(now, &node)).await
     }
 
     /// Compares the workload of a configuration with what exists, and checks whether it can be applied.
@@ -352,7 +438,7 @@ impl Handle {
     /// # Errors
     /// The cluster's feature level is too low, or this node is not the leader.
     pub async fn examine(&self, workload: Workload) -> Result<Examined, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Examine(Box::new(workload), reply)).await
+        self.query(move |driver, _| driver.core.examine_workload(&workload, driver.room())).await
     }
 
     /// Brings the workload in line with a revision of the cluster's configuration. Returns what could not be done yet, one
@@ -363,9 +449,10 @@ impl Handle {
     /// been carried out.
     pub async fn configure(&self, mut order: Configuration) -> Result<Vec<String>, ApiError> {
         loop {
-            let next = Box::new(order.clone());
-            let Step { problems, more } =
-                self.ask(CALL_DEADLINE, |reply| Event::Configure(next, reply)).await?;
+            let next = order.clone();
+            let Step { problems, more } = self
+                .change(move |driver, now| driver.with_room(|core, room| core.configure(now, next, room)))
+                .await?;
             if !more {
                 return Ok(problems);
             }
@@ -379,7 +466,7 @@ impl Handle {
     /// # Errors
     /// This node is not the leader.
     pub async fn operations(&self) -> Result<Operations, ApiError> {
-        self.ask(CALL_DEADLINE, Event::Operations).await
+        self.query(move |driver, now| Ok(driver.core.operations(now))).await
     }
 
     /// Reads part of an attempt's output from the node on which the attempt ran. Attempt 0 stands for the newest.
@@ -393,7 +480,7 @@ impl Handle {
         offset: u64,
         bytes_max: u32,
     ) -> Result<OutputChunk, ApiError> {
-        let located = self.ask(CALL_DEADLINE, |reply| Event::Locate(id, attempt, reply)).await?;
+        let located = self.query(move |driver, _| driver.core.locate(&id, attempt)).await?;
         let Located { node, address, attempt } = located;
         let bytes_max = bytes_max.min(OUTPUT_BYTES_MAX);
         match self.clients.output(&node, &address, attempt, offset, bytes_max).await {
@@ -430,8 +517,8 @@ impl Handle {
     /// # Errors
     /// This node is not the leader, or it cannot be sure at the moment that it still is.
     pub async fn heartbeat(&self, beat: Heartbeat) -> Result<HeartbeatReply, NotLeading> {
-        let answer = self.call(&self.reports, CALL_DEADLINE, |reply| Event::Heartbeat(beat, reply)).await;
-        answer.unwrap_or_else(|_| Err(self.not_leading()))
+        let event = |reply| Event::new(Class::Report, move |driver, now| driver.heartbeat(now, beat, reply));
+        self.call(&self.reports, CALL_DEADLINE, event).await.unwrap_or_else(|_| Err(self.not_leading()))
     }
 
     /// Records the ends of attempts that a runner reports. Returns the attempts whose ends are stored durably, so that the runner
@@ -439,37 +526,56 @@ impl Handle {
     ///
     /// # Errors
     /// See [`heartbeat`](Self::heartbeat).
-    pub async fn outcomes(&self, report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {
-        let answer = self.call(&self.reports, CALL_DEADLINE, |reply| Event::Outcomes(report, reply)).await;
-        answer.unwrap_or_else(|_| Err(self.not_leading()))
+    pub async fn outcomes(&self, mut report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading> {
+        let event = |reply| {
+            Event::new(Class::Outcomes, move |driver, now| {
+                if driver.parts.failpoints.injects(Bug::ChargeNodeFaults) {
+                    report.outcomes.iter_mut().for_each(|outcome| outcome.node_failed = false);
+                }
+                let ended = driver.core.engine.outcomes(now, report);
+                driver.reply(reply, Ok(ended));
+            })
+        };
+        self.call(&self.reports, CALL_DEADLINE, event).await.unwrap_or_else(|_| Err(self.not_leading()))
     }
 
     /// Returns the size of the task log and the number of tasks in each state. None if the dispatcher has stopped.
     pub async fn stats(&self) -> Option<(LogStatus, Vec<(TaskState, u64)>)> {
-        self.call(&self.events, CALL_DEADLINE, Event::Stats).await.ok()
+        let stats = self.execute(Class::Any, immediately, |driver, _| {
+            Ok((driver.core.db().log_status(driver.parts.log.status()), driver.core.db().counts()))
+        });
+        stats.await.ok()
     }
 
     /// Returns the state of all known nodes' runners.
     pub async fn capacities(&self) -> Vec<RunnerSeen> {
-        self.call(&self.events, CALL_DEADLINE, Event::Capacities).await.unwrap_or_default()
+        let runners = self.execute(Class::Any, immediately, |driver, now| Ok(driver.core.runners(now)));
+        runners.await.unwrap_or_default()
     }
 
     /// Returns the silent nodes whose attempts may still run, each with the time until the attempts are certainly over.
     pub async fn fences(&self) -> Vec<FenceStatus> {
-        self.call(&self.events, CALL_DEADLINE, Event::Fences).await.unwrap_or_default()
+        let fences = self.execute(Class::Any, immediately, |driver, now| Ok(driver.core.fences(now)));
+        fences.await.unwrap_or_default()
     }
 
     /// Returns the leader's present numbers, for its metrics. None if the dispatcher has stopped, or does not answer `within` that
     /// time.
     pub async fn gauges(&self, within: Duration) -> Option<Gauges> {
+        let event = |reply: Reply<Gauges>| {
+            Event::new(Class::Any, move |driver, now| {
+                let _ = reply.send(driver.core.gauges(now, driver.parts.log.status()));
+            })
+        };
         // Not behind clients' requests, which wait while the task log does not keep up. That is when these numbers matter.
-        self.call(&self.reports, within, Event::Gauges).await.ok()
+        self.call(&self.reports, within, event).await.ok()
     }
 
     /// Requests an empty commit, at most once per `interval`, so that [`progress_at`](Self::progress_at) also reveals an idle
     /// leader that cannot commit. Does nothing if the channel for requests is full.
     pub fn probe_log(&self, interval: Duration) {
-        let _ = self.events.try_send(Event::ProbeLog(interval));
+        let probe = Event::new(Class::Any, move |driver, now| driver.probe_log(now.at, interval));
+        let _ = self.events.try_send(probe);
     }
 
     /// Returns the last time at which the task log committed a change, or the loop found that none was outstanding.

@@ -33,7 +33,7 @@ pub(super) struct Bulks {
 
 impl Driver {
     /// Takes an order for many tasks. An order that is the same as another one, and based on the same count, gets its answer.
-    pub(super) fn take_bulk(
+    pub(crate) fn take_bulk(
         &mut self,
         now: Now,
         order: BulkOrder,

@@ -45,7 +45,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn follow(
+    pub(crate) fn follow(
         &mut self,
         now: Now,
         after: Option<&str>,

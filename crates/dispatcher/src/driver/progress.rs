@@ -38,7 +38,7 @@ impl Progress {
 
 impl Driver {
     /// Schedules an empty commit, at most once per `interval`, unless other commits are already testing the log.
-    pub(super) fn probe_log(&mut self, now: Instant, interval: Duration) {
+    pub(crate) fn probe_log(&mut self, now: Instant, interval: Duration) {
         let progress = &mut self.progress;
         if matches!(progress.empty, EmptyCommit::Idle)
             && now.since(progress.probed_at) >= interval

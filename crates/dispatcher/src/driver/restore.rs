@@ -15,7 +15,7 @@ use crate::storage::BodyFailure;
 pub(super) type RestoreReply = Reply<Result<BulkDone, ApiError>>;
 
 impl Driver {
-    pub(super) fn begin_restore(&mut self, now: Now, mut request: Box<Restore>, reply: RestoreReply) {
+    pub(crate) fn begin_restore(&mut self, now: Now, mut request: Box<Restore>, reply: RestoreReply) {
         let large: Vec<_> =
             request.tasks.extract_if(.., |task| self.core.engine.has_large_payload(task)).collect();
         let mut writes = Vec::new();

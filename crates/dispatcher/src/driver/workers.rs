@@ -24,7 +24,7 @@ pub(super) type Syncs = BTreeMap<NodeId, SyncReply>;
 
 impl Driver {
     /// Handles a worker's request, or [postpones](super::batching) it.
-    pub(super) fn receive_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
+    pub(crate) fn receive_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
         let at = Instant::now();
         if self.postponed.is_open(at)
             && self.watchers.is_empty()
@@ -153,7 +153,7 @@ impl Driver {
     }
 
     /// Responds with results as soon as one of the tasks has finished, or after `timeout`.
-    pub(super) fn wait(
+    pub(crate) fn wait(
         &mut self,
         now: Now,
         ids: Vec<TaskId>,

@@ -4,8 +4,8 @@ use proto::TaskId;
 use proto::api::ApiError;
 use proto::archive::{Backlog, Batch, BatchId};
 
-use super::{CALL_DEADLINE, Handle};
-use crate::event::Event;
+use super::{Handle, immediately};
+use crate::driver::Class;
 
 impl Handle {
     /// Returns the size of the backlog of finished tasks that wait for the archive.
@@ -13,7 +13,7 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader or has no archive, or if the cluster's feature level is below 3.
     pub async fn archive_backlog(&self) -> Result<Backlog, ApiError> {
-        self.ask(CALL_DEADLINE, Event::ArchiveBacklog).await
+        self.execute(Class::Any, immediately, move |driver, _| driver.core.engine.archive_backlog()).await
     }
 
     /// Returns the batch to archive next, or `None` if the backlog is empty. This and later leaders return the same batch until
@@ -22,7 +22,7 @@ impl Handle {
     /// # Errors
     /// Fails if the task log is unavailable, and for the reasons of [`archive_backlog`](Self::archive_backlog).
     pub async fn archive_batch(&self) -> Result<Option<Batch>, ApiError> {
-        match self.ask(CALL_DEADLINE, Event::ArchiveBatch).await? {
+        match self.change(move |driver, _| driver.core.archive_batch()).await? {
             Some(batch) => crate::bodies::read_batch(batch, &self.log).await.map(Some),
             None => Ok(None),
         }
@@ -33,7 +33,12 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader.
     pub async fn batch_archived(&self, id: BatchId) -> Result<(), ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::BatchArchived(id, reply)).await
+        self.execute(Class::Any, immediately, move |driver, now| {
+            // If this change is lost, the next leader repeats the batch.
+            driver.core.engine.batch_archived(now, id);
+            Ok(())
+        })
+        .await
     }
 
     /// Returns whether the task log has a record of each of these tasks.
@@ -41,6 +46,7 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader.
     pub async fn retained(&self, ids: Vec<TaskId>) -> Result<Vec<bool>, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Retained(ids, reply)).await
+        self.query(move |driver, _| Ok(ids.iter().map(|id| driver.core.db().get(*id).is_some()).collect()))
+            .await
     }
 }

@@ -6,8 +6,7 @@ use proto::failures::{FailureList, GroupScope};
 use proto::operate::{OperateDone, Said};
 use task_engine::Unmet;
 
-use super::{BULK_DEADLINE, CALL_DEADLINE, Handle};
-use crate::event::Event;
+use super::Handle;
 
 impl Handle {
     /// Pauses a kind, or resumes it if `pause` is `None`. Returns once the change is stored durably.
@@ -15,7 +14,7 @@ impl Handle {
     /// # Errors
     /// The request is invalid, or this node is not the leader.
     pub async fn pause_kind(&self, kind: String, pause: Option<Said>) -> Result<OperateDone, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::PauseKind(kind, pause.map(Box::new), reply)).await
+        self.change(move |driver, now| driver.core.pause_kind(now, &kind, pause)).await
     }
 
     /// Lists the largest failure groups of all kinds, or of one kind.
@@ -23,7 +22,7 @@ impl Handle {
     /// # Errors
     /// This node is not the leader.
     pub async fn failures(&self, kind: Option<String>) -> Result<FailureList, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Failures(kind, reply)).await
+        self.query(move |driver, _| Ok(driver.core.db().failures(kind.as_deref()))).await
     }
 
     /// Like [`bulk`](Self::bulk), for the tasks of one failure group.
@@ -31,8 +30,6 @@ impl Handle {
     /// # Errors
     /// See [`bulk`](Self::bulk).
     pub async fn bulk_group(&self, order: BulkOrder, scope: GroupScope) -> Result<BulkDone, ApiError> {
-        let (order, scope) = (Box::new(order), Some(Box::new(scope)));
-        self.ask(BULK_DEADLINE, |reply| Event::Bulk(order, Unmet::Reject, scope, self.permit.clone(), reply))
-            .await
+        self.run_bulk(order, Unmet::Reject, Some(scope)).await
     }
 }

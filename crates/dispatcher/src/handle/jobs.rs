@@ -9,8 +9,8 @@ use proto::notify::Notice;
 use proto::operate::Said;
 use proto::task::TaskView;
 
-use super::{CALL_DEADLINE, Handle};
-use crate::event::Event;
+use super::{Handle, immediately};
+use crate::driver::{Class, Driver};
 
 impl Handle {
     /// Lists all jobs, or the one with this name.
@@ -18,7 +18,7 @@ impl Handle {
     /// # Errors
     /// No job has this name, or this node is not the leader.
     pub async fn jobs(&self, name: Option<JobName>) -> Result<JobList, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Jobs(name, reply)).await
+        self.query(move |driver, _| runs::job_list(&driver.core.engine, name.as_ref())).await
     }
 
     /// Returns a run with its steps.
@@ -26,7 +26,11 @@ impl Handle {
     /// # Errors
     /// The task is not a run or has no such step, or there is one of the errors of [`show`](Self::show).
     pub async fn run(&self, id: String, query: RunQuery) -> Result<RunView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Run(id, query, reply)).await
+        self.query(move |driver, _| {
+            let view = driver.core.run_view(&id, &query)?;
+            Ok(RunView { task: driver.as_recorded(view.task), ..view })
+        })
+        .await
     }
 
     /// Acknowledges the failure of a task. Returns the task once that is stored durably.
@@ -34,7 +38,7 @@ impl Handle {
     /// # Errors
     /// The task has not finished unsuccessfully, or there is one of the errors of [`show`](Self::show).
     pub async fn acknowledge(&self, id: String, said: Said) -> Result<TaskView, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Acknowledge(id, Box::new(said), reply)).await
+        self.change(move |driver, now| driver.core.engine.acknowledge(now, &id, said)).await
     }
 
     /// Returns the number of undelivered notices of each target that has any.
@@ -42,7 +46,8 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader.
     pub async fn pending_notices(&self) -> Result<BTreeMap<String, u64>, ApiError> {
-        self.ask(CALL_DEADLINE, Event::PendingNotices).await
+        self.execute(Class::Any, immediately, move |driver, _| Ok(driver.core.notices().pending_notices()))
+            .await
     }
 
     /// Returns the undelivered notices of a target, oldest first. They have committed, unless ZooKeeper is rejecting writes.
@@ -50,7 +55,10 @@ impl Handle {
     /// # Errors
     /// Fails if this node is not the leader.
     pub async fn notices(&self, target: String) -> Result<Vec<Notice>, ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Notices(target, reply)).await
+        self.execute(Class::Serving, Driver::tell, move |driver, _| {
+            Ok(driver.core.notices().notices_of(&target))
+        })
+        .await
     }
 
     /// Deletes notices that a target has accepted, each given by its ID and its count. Repeating the call is safe.
@@ -62,7 +70,12 @@ impl Handle {
         target: String,
         delivered: Vec<(u64, u64)>,
     ) -> Result<(), ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::Delivered(target, delivered, reply)).await
+        self.execute(Class::Any, immediately, move |driver, _| {
+            // If this change is lost, a notice is repeated.
+            driver.core.notices_delivered(&target, &delivered);
+            Ok(())
+        })
+        .await
     }
 
     /// Records the holder of a virtual IP, and raises a notice if it has changed. Repeating the call is safe.
@@ -75,6 +88,11 @@ impl Handle {
         holder: Option<NodeId>,
         reason: String,
     ) -> Result<(), ApiError> {
-        self.ask(CALL_DEADLINE, |reply| Event::VipObserved(Box::new((service, holder, reason)), reply)).await
+        self.execute(Class::Serving, immediately, move |driver, _| {
+            // If this change is lost, a notice is repeated.
+            driver.core.observe_vip(service, holder, &reason);
+            Ok(())
+        })
+        .await
     }
 }

@@ -14,7 +14,8 @@ use task_engine::RestoreOptions;
 use task_store::{EndCause, Task};
 
 use super::{CALL_DEADLINE, Handle};
-use crate::event::{Event, Restore};
+use crate::driver::Class;
+use crate::event::Restore;
 
 /// Returns true if an archived task can be retried: it is a worker task, and did not fail because its payload was lost.
 pub fn is_restorable(task: &TaskView) -> bool {
@@ -59,6 +60,7 @@ impl Handle {
         omit(&mut done, reason::CHANGED, listed.len().saturating_sub(newest.len()) as u64);
         let tasks = newest.into_iter().map(Task::from_archive).collect();
         let request = Box::new(Restore { tasks, options, permit: self.permit.clone(), done, _lock: lock });
-        self.ask(CALL_DEADLINE, |reply| Event::Restore(request, reply)).await
+        self.ask(Class::Change, CALL_DEADLINE, |driver, now, reply| driver.begin_restore(now, request, reply))
+            .await
     }
 }

@@ -11,8 +11,10 @@ use proto::worker::{
 };
 use task_engine::WorkerSync;
 
-use super::{CALL_DEADLINE, CallFailure, Handle};
-use crate::event::{Event, not_leading};
+use super::{CALL_DEADLINE, CallFailure, Handle, immediately};
+use crate::driver::{Class, Event};
+use crate::event::not_leading;
+use crate::storage::BodyFailure;
 
 impl Handle {
     /// Handles a worker's request. Returns once there is work or the request's wait is over, and everything in the response is
@@ -39,8 +41,13 @@ impl Handle {
             bodies: BTreeMap::new(),
             rejected: BTreeSet::new(),
         });
+        let event = |reply| {
+            Event::with_reply(Class::Report, reply, |driver, now, reply| {
+                driver.receive_sync(now, sync, reply)
+            })
+        };
         // Like a heartbeat, the request renews a lease, so it must not wait behind submissions.
-        let response = match self.call(&self.reports, CALL_DEADLINE, |reply| Event::Sync(sync, reply)).await {
+        let response = match self.call(&self.reports, CALL_DEADLINE, event).await {
             Ok(response) => response?,
             Err(CallFailure::NotTaken) => return Err(not_leading(&self.node)),
             Err(CallFailure::Unanswered) => {
@@ -51,7 +58,9 @@ impl Handle {
         let (response, missing) = crate::bodies::read_sync(response, &self.log).await;
         for attempt in missing {
             // If the channel is full, the next response finds the same.
-            let _ = self.reports.try_send(Event::PayloadMissing(attempt));
+            let _ = self.reports.try_send(Event::new(Class::Any, move |driver, now| {
+                driver.core.engine.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
+            }));
         }
         Ok(response)
     }
@@ -61,7 +70,7 @@ impl Handle {
     /// # Errors
     /// This node is not the leader.
     pub async fn workers(&self) -> Result<WorkerList, ApiError> {
-        self.ask(CALL_DEADLINE, Event::Workers).await
+        self.execute(Class::Any, immediately, move |driver, now| Ok(driver.core.workers(now, true))).await
     }
 
     /// Waits until one of the tasks has finished or is unknown, and returns the results of all finished ones.
@@ -75,7 +84,11 @@ impl Handle {
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         }
         let timeout = Duration::from_millis(wait_ms.min(WAIT_MS_MAX));
-        let event = |reply| Event::Wait(ids, timeout, access, reply);
+        let event = |reply| {
+            Event::with_reply(Class::Any, reply, move |driver, now, reply| {
+                driver.wait(now, ids, timeout, access, reply)
+            })
+        };
         match self.call(&self.events, timeout + CALL_DEADLINE, event).await {
             Ok(results) => crate::bodies::read_results(results?, &self.log).await,
             // The call changes nothing, so the node can repeat it with the next leader.
