@@ -143,24 +143,36 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
 
 fn row(schedule: &ScheduleView) -> (Tone, Vec<String>) {
     let ScheduleView { name, spec, counts, .. } = schedule;
-    let last = schedule.last.map_or_else(|| "-".to_owned(), |tick| format!("{} ago", ago(tick.at_ms)));
+    let run = run_since_tick(schedule);
+    let last_ms = run.map(|run| run.at_ms).or(schedule.last.map(|tick| tick.at_ms));
+    let last = last_ms.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", ago(ms)));
     let cells = vec![
         name.to_string(),
         spec.cron.clone(),
         spec.zone.clone(),
         next(schedule),
         last,
-        became(schedule),
+        run.map_or_else(|| became(schedule), |run| run.state.to_string()),
         counts.tasks.to_string(),
         (counts.overlapped + counts.missed).to_string(),
         duration(schedule.recent.last()),
     ];
-    let tone = match (&schedule.trouble, schedule.last_state) {
+    let tone = match (&schedule.trouble, run.map(|run| run.state).or(schedule.last_state)) {
         (Some(_), _) => Tone::Bad,
         (None, Some(state)) if !schedule.paused => Tone::of(state),
         (None, _) => Tone::Plain,
     };
     (tone, cells)
+}
+
+/// Returns the run that finished last, unless a tick has come since. While the latest tick's task is unfinished, only a failure
+/// takes precedence over it. The web UI applies the same rule.
+fn run_since_tick(schedule: &ScheduleView) -> Option<&RecentRun> {
+    let run = schedule.recent.last()?;
+    let ended_ms = run.at_ms.saturating_add(run.took_ms.unwrap_or(0));
+    let is_current = schedule.last.is_none_or(|tick| tick.at_ms <= ended_ms);
+    let is_busy = schedule.last_state.is_some_and(|state| !state.is_final());
+    (is_current && (!is_busy || run.state.is_failure())).then_some(run)
 }
 
 fn next(schedule: &ScheduleView) -> String {
@@ -215,7 +227,10 @@ fn describe(schedule: &ScheduleView) -> String {
     if let Some(trouble) = &schedule.trouble {
         rows.push(("error", trouble.clone()));
     }
-    if let Some(tick) = schedule.last {
+    if let Some(run) = run_since_tick(schedule).and(schedule.runs.first()) {
+        rows.push(("last run", date(run.tick_ms)));
+        rows.push(("last result", format!("task {} ({})", run.task, run.state)));
+    } else if let Some(tick) = schedule.last {
         let end = match tick.end {
             TickEnd::Task(task) => format!("task {task} ({})", became(schedule)),
             TickEnd::Overlapped(task) => {

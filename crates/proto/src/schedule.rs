@@ -236,7 +236,7 @@ pub struct ScheduleView {
     /// The most recent tick that a leader has processed.
     #[serde(default)]
     pub last: Option<Tick>,
-    /// The state of the task created by the most recent tick. Not set if that task has been purged.
+    /// The state of the task created by the most recent tick. Not set if that task was purged below feature level 4.
     #[serde(default)]
     pub last_state: Option<TaskState>,
     /// The scheduled times of the next ticks, in Unix milliseconds. Schedule lists include only the first. Empty while the

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jobs::{Run, StepId};
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::job::{JobList, JobName, JobView, RunQuery, RunSummary, RunView, StepState, StepTask, StepView};
+use proto::job::{JobList, JobName, JobView, RunQuery, RunView, StepState, StepTask, StepView};
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
 use task_engine::{Engine, Now, Reason, concurrency_key};
@@ -15,9 +15,6 @@ use text::excerpt;
 use crate::Runs;
 use crate::context::item_text;
 use crate::steps::{load_run, progress, step_failure};
-
-/// Number of runs that a job lists.
-const RECENT_MAX: usize = 10;
 
 /// Number of schedules that a job lists.
 const SCHEDULES_MAX: usize = 20;
@@ -148,7 +145,7 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
         steps: job.steps.iter().map(jobs::outline).collect(),
         timeout_ms: job.timeout_ms,
         schedules: schedules.remove(name).unwrap_or_default(),
-        recent: engine.db().runs_of(name).take(RECENT_MAX).map(summary).collect(),
+        recent: engine.db().job_results(name),
     });
     Ok(JobList { jobs: jobs.collect() })
 }
@@ -268,15 +265,4 @@ fn first_start_ms(task: &Task) -> Option<u64> {
         .iter()
         .find(|attempt| !task.never_started(attempt.number))
         .map(|attempt| attempt.assigned_ms)
-}
-
-fn summary(run: &Task) -> RunSummary {
-    RunSummary {
-        id: run.id(),
-        state: run.state(),
-        owner: run.spec.owner.as_deref().map(str::to_owned),
-        submitted_ms: run.submitted_ms,
-        started_ms: run.started_ms(),
-        finished_ms: run.finished_ms,
-    }
 }

@@ -3,11 +3,11 @@
 use proto::FRAME_BYTES_MAX;
 use proto::api::ApiError;
 use proto::schedule::{
-    RECENT_MAX, RecentRun, ScheduleName, SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead, TickEnd,
+    RECENT_MAX, RecentRun, ScheduleName, SchedulePage, ScheduleSpec, ScheduleView, SchedulesAhead,
 };
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Engine, Now};
-use task_store::{Schedule, Task};
+use task_store::Schedule;
 
 use crate::Schedules;
 use crate::commands::{missing, schedule_bytes};
@@ -33,7 +33,7 @@ impl Schedules {
         let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
         let mut view = self.view_of(engine, now, schedule);
         view.spec.task.payload.clone_from(&schedule.spec.task.payload);
-        view.runs = engine.db().last_runs(name).take(RUNS_SHOWN).filter_map(Task::as_run).collect();
+        view.runs = engine.db().schedule_results(name).take(RUNS_SHOWN).map(|(run, _)| run).collect();
         if let Some(loaded) = self.loaded.get(&schedule.key()) {
             while let Some(next) = view.next_ms.last().and_then(|last| loaded.ticks.next_after(*last))
                 && view.next_ms.len() < SHOWN
@@ -77,10 +77,6 @@ impl Schedules {
                 cron::rfc3339(progress.until_ms)
             )
         });
-        let last_task = progress.last.and_then(|tick| match tick.end {
-            TickEnd::Task(task) => engine.db().get(task),
-            TickEnd::Overlapped(_) | TickEnd::Missed => None,
-        });
         ScheduleView {
             name: name.clone(),
             id: *id,
@@ -90,7 +86,7 @@ impl Schedules {
             configured: *configured,
             created_ms: *created_ms,
             last: progress.last,
-            last_state: last_task.map(|task| task.state()),
+            last_state: engine.db().last_tick_state(name),
             next_ms: loaded.and_then(|loaded| loaded.next_ms).into_iter().collect(),
             counts: progress.counts,
             trouble: self
@@ -119,8 +115,8 @@ impl Schedules {
     /// the schedule is stalled, because a short queue is normal.
     pub fn ticks_since_success(&self, engine: &Engine, now: Now, schedule: &Schedule) -> u64 {
         let progress = &schedule.progress;
-        let runs = engine.db().last_runs(schedule.name()).take(RUNS_MAX);
-        let failed = runs.take_while(|run| run.state() != TaskState::Succeeded).count() as u64;
+        let runs = engine.db().schedule_results(schedule.name()).take(RUNS_MAX);
+        let failed = runs.take_while(|(run, _)| run.state != TaskState::Succeeded).count() as u64;
         // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
         let skipped = self.ticks_skipped(engine, schedule);
         let stalled = self.reported_stall(engine, now, schedule);
@@ -132,7 +128,7 @@ impl Schedules {
 
 fn recent_runs(engine: &Engine, name: &ScheduleName) -> Vec<RecentRun> {
     let mut recent: Vec<_> =
-        engine.db().last_runs(name).take(RECENT_MAX).filter_map(Task::as_recent_run).collect();
+        engine.db().schedule_results(name).take(RECENT_MAX).map(|(_, run)| run).collect();
     recent.reverse();
     recent
 }

@@ -8,6 +8,7 @@ mod events;
 mod failures;
 mod finished;
 mod holds;
+mod last_results;
 mod learn;
 mod listing;
 mod meta;
@@ -40,6 +41,7 @@ use self::ages::Ages;
 use self::entries::Entries;
 use self::failures::Failures;
 use self::finished::Finished;
+use self::last_results::LastResults;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
@@ -119,6 +121,7 @@ pub struct Database {
     ages: Ages,
     failures: Box<Failures>,
     runs: Box<Runs>,
+    last_results: Box<LastResults>,
     entries: Box<Entries>,
     accounts: Box<Accounts>,
     /// The finished tasks that wait for the archive. `None` unless a leader with an archive owns the database.
@@ -162,6 +165,7 @@ impl Database {
         self.settings.begin(term);
         self.purged.begin(term);
         self.begin_entries(term);
+        self.begin_last_results();
     }
 
     /// Returns what operators have set: drained nodes, a pause, and quotas.

@@ -21,7 +21,9 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   trigger   {\"task\": ID, \"schedule\": SCHEDULE}
   SCHEDULE  {\"name\", \"id\", \"revision\", \"spec\": SPEC, \"paused\": bool,
              \"created_ms\", \"last\": {\"at_ms\", \"end\": END} or null,
-             \"last_state\": state of the last run's task, or null,
+             \"last_state\": state of the last scheduled run's task, or null,
+             \"recent\": [{\"state\", \"at_ms\", \"took_ms\"}…] for the latest
+               finished runs, including triggered ones, oldest first,
              \"next_ms\": [times of the next runs; only one in a list],
              \"counts\": {\"tasks\", \"overlapped\", \"missed\"},
              \"trouble\": SENTENCE or null,

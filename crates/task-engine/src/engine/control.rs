@@ -91,6 +91,7 @@ impl Control<'_> {
             self.0.jobs.insert(name, (job, bytes));
         } else {
             self.remove_entry(Owner::Jobs, name.as_str());
+            self.remove_entry(Owner::JobResults, name.as_str());
             self.0.jobs.remove(&name);
         }
     }

@@ -110,6 +110,7 @@ impl Engine {
             return;
         }
         self.db.store_final_states(self.has_level(level::THIRD));
+        self.db.store_last_results(self.has_level(level::FOURTH));
         self.enable_archive();
         self.review_archive_grace(now);
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);

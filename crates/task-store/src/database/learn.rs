@@ -132,6 +132,7 @@ impl Database {
         self.accounts.remove(&mut task);
         self.all.remove(&task.order);
         self.runs.remove(&task);
+        self.last_results.moved(&task, task.finished_ms, None);
         self.unfinished_runs.remove(&task);
         self.unique_tasks.remove(&task);
         self.worker_tasks.moved(&task, Some(task.state()), None);

@@ -150,6 +150,7 @@ impl Database {
     /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
     fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
         let task = self.take_out(id)?;
+        self.summarize(&task);
         self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));
         self.finished.release(id);
         self.dirty.remove(&id);

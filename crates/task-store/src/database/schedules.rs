@@ -6,7 +6,7 @@ use proto::TaskId;
 use proto::schedule::ScheduleName;
 
 use super::Database;
-use crate::record::{self, Schedule, Task, schedule_key};
+use crate::record::{self, Owner, Schedule, Task, schedule_key};
 
 /// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission.
 #[derive(Debug, Default)]
@@ -109,6 +109,7 @@ impl Database {
     pub fn remove_schedule(&mut self, key: u128) {
         let Some(schedule) = self.schedules.remove(&key) else { return };
         self.schedule_names.remove(&schedule.name);
+        self.remove_entry(Owner::ScheduleResults, schedule.name.as_str());
         self.finished.schedule_removed(&schedule.name);
         self.schedules_dirty.remove(&key);
         self.schedules_buried.push((key, schedule.revision + 1));

@@ -55,6 +55,7 @@ impl Database {
         }
         self.finished.insert(&task);
         self.runs.insert(&task);
+        self.last_results.moved(&task, None, task.finished_ms);
         self.unfinished_runs.update(&task);
         self.unique_tasks.update(&task);
         if task.state() != TaskState::Succeeded {
@@ -108,6 +109,7 @@ impl Database {
             self.by_state.entry(task.state()).or_default().insert(task.order, id);
         }
         if task.finished_ms != finished {
+            self.last_results.moved(task, finished, task.finished_ms);
             if let Some(at) = finished {
                 self.finished.remove((at, id));
             }

@@ -28,6 +28,10 @@ pub enum Owner {
     Vips,
     /// The progress of archiving.
     Archive,
+    /// The summaries of each job's latest purged runs. Requires level 4.
+    JobResults,
+    /// The summaries of each schedule's latest purged runs. Requires level 4.
+    ScheduleResults,
 }
 
 /// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.

@@ -45,14 +45,17 @@ impl History {
         merge(live, archived, limit as usize)
     }
 
-    /// Lists jobs. Archived runs are added to the recent runs of a single job, and of the jobs that have no retained run.
+    /// Lists jobs. Archived runs are added to the recent runs of a single job, and of the jobs that have none or seem to
+    /// have failed: a success that was purged below level 4 has left no summary in the task log.
     pub(in crate::api_server) async fn jobs(self, name: Option<JobName>) -> Result<JobList, ApiError> {
         let is_single = name.is_some();
         let mut list = self.live.jobs(name).await?;
         let Some(archive) = &self.archive else { return Ok(list) };
         let (enough, timeout) =
             if is_single { (RECENT_MAX as usize, details_timeout(archive)) } else { (1, ALL_JOBS_TIMEOUT) };
-        let incomplete = list.jobs.iter().enumerate().filter(|(_, job)| job.recent.len() < enough);
+        let incomplete = list.jobs.iter().enumerate().filter(|(_, job)| {
+            job.recent.len() < enough || job.recent.first().is_some_and(|run| run.state.is_failure())
+        });
         let incomplete: Vec<_> = incomplete.map(|(at, job)| (at, job.name.clone())).collect();
         let pages: Vec<_> = stream::iter(incomplete)
             .map(|(at, job)| async move {

@@ -1,0 +1,178 @@
+//! The latest runs of jobs and schedules, whether they are retained or purged.
+//!
+//! Failures are retained longer than successes, so the retained runs alone would misrepresent a job. A purge therefore stores a summary
+//! of each run that is still among the latest. Entries precede tombstones in the log, so a new leader finds the run or its summary.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use proto::TaskId;
+use proto::job::{JobName, RunSummary};
+use proto::schedule::{RecentRun, Run, ScheduleName, TickEnd};
+use proto::task::TaskState;
+
+use super::Database;
+use super::finished::End;
+use crate::record::{Owner, Task};
+
+/// Number of runs that a job lists.
+const JOB_RUNS_MAX: usize = 10;
+
+/// Length of the detail in a stored summary, in bytes. It keeps the summary smaller than the record that it replaces.
+const DETAIL_BYTES_MAX: usize = 80;
+
+/// A run of a job, with its position in the order of submission.
+type JobRun = (u64, RunSummary);
+
+/// A finished run of a schedule, in both of the forms that clients receive.
+type ScheduleRun = (Run, RecentRun);
+
+#[derive(Debug, Default)]
+pub(super) struct LastResults {
+    /// All retained, finished tasks of schedules.
+    finished: BTreeSet<(ScheduleName, End)>,
+    is_stored: bool,
+}
+
+impl LastResults {
+    /// Updates the index after a task's finish time has changed. `None` is an unfinished or absent task.
+    pub(super) fn moved(&mut self, task: &Task, from_ms: Option<u64>, to_ms: Option<u64>) {
+        let Some(origin) = &task.spec.origin else { return };
+        let key = |ms: u64| (origin.schedule.clone(), (ms, task.id));
+        if let Some(ms) = from_ms {
+            self.finished.remove(&key(ms));
+        }
+        self.finished.extend(to_ms.map(key));
+    }
+
+    fn latest(&self, name: &ScheduleName) -> Option<End> {
+        let last = (name.clone(), (u64::MAX, TaskId::from_u128(u128::MAX)));
+        self.finished.range(..=last).next_back().filter(|(it, _)| it == name).map(|(_, end)| *end)
+    }
+}
+
+impl Database {
+    /// Sets whether purges store summaries of the latest runs, which requires level 4.
+    pub fn store_last_results(&mut self, store: bool) {
+        self.last_results.is_stored = store;
+    }
+
+    /// Returns the latest runs of a job, including purged ones, newest first.
+    pub fn job_results(&self, job: &JobName) -> Vec<RunSummary> {
+        self.with_retained_runs(job, self.purged_job_runs(job)).into_iter().map(|(_, run)| run).collect()
+    }
+
+    /// Returns the run of a schedule that finished last, even if it was purged, and then the other [`last_runs`](Self::last_runs).
+    pub fn schedule_results(&self, name: &ScheduleName) -> impl Iterator<Item = (Run, RecentRun)> {
+        let retained = self.last_results.latest(name).and_then(|(_, id)| schedule_run(self.get(id)?));
+        let latest = self.purged_schedule_runs(name).into_iter().chain(retained).max_by_key(end_of);
+        let id = latest.as_ref().map(|(run, _)| run.task);
+        latest
+            .into_iter()
+            .chain(self.last_runs(name).filter(move |it| Some(it.id) != id).filter_map(schedule_run))
+    }
+
+    /// Returns the state of the task that a schedule's latest tick has created, even if it was purged.
+    pub fn last_tick_state(&self, name: &ScheduleName) -> Option<TaskState> {
+        let id = self.last_tick_task(name)?;
+        let purged =
+            || self.purged_schedule_runs(name).iter().find(|it| it.0.task == id).map(|it| it.0.state);
+        self.get(id).map(Task::state).or_else(purged)
+    }
+
+    /// Deletes the summaries that a failed leader has left for removed jobs and schedules, and orders new tasks after the others.
+    pub(super) fn begin_last_results(&mut self) {
+        let jobs = self.entry_names(Owner::JobResults).filter(|name| !self.has_entry(Owner::Jobs, name));
+        let mut orphans: Vec<_> = jobs.map(|name| (Owner::JobResults, name.to_owned())).collect();
+        let exists =
+            |name: &str| name.parse::<ScheduleName>().is_ok_and(|name| self.schedule(&name).is_some());
+        let schedules = self.entry_names(Owner::ScheduleResults).filter(|name| !exists(name));
+        orphans.extend(schedules.map(|name| (Owner::ScheduleResults, name.to_owned())));
+        for (owner, name) in orphans {
+            self.remove_entry(owner, &name);
+        }
+        let runs = self.entries::<Vec<JobRun>>(Owner::JobResults).flat_map(|(_, runs)| runs);
+        self.order_next = runs.map(|(order, _)| order.saturating_add(1)).fold(self.order_next, u64::max);
+    }
+
+    /// Stores the summary of a task that has just been purged, if its job or schedule still shows it.
+    pub(super) fn summarize(&mut self, task: &Task) {
+        if !self.last_results.is_stored {
+            return;
+        }
+        if let Some(job) = task.spec.rules().job.as_ref().filter(|_| task.step_of().is_none())
+            && self.has_entry(Owner::Jobs, job.as_str())
+        {
+            let before = self.purged_job_runs(job);
+            let others = before.iter().filter(|(_, run)| run.id != task.id).cloned();
+            let mut runs = self.with_retained_runs(job, others.chain([job_run(task)]).collect());
+            runs.retain(|(_, run)| self.get(run.id).is_none());
+            if runs != before {
+                self.put_entry(Owner::JobResults, job.as_str(), &runs);
+            }
+        }
+        if let Some(name) = task.spec.origin.as_ref().map(|origin| &origin.schedule)
+            && self.schedule(name).is_some()
+            && let Some((run, recent)) = schedule_run(task)
+        {
+            let detail = run.detail.as_deref().map(|detail| text::excerpt(detail, DETAIL_BYTES_MAX));
+            let before = self.purged_schedule_runs(name);
+            let others = before.iter().filter(|(run, _)| run.task != task.id).cloned();
+            let mut runs: Vec<_> = others.chain([(Run { detail, ..run }, recent)]).collect();
+            let latest = runs.iter().map(end_of).max().max(self.last_results.latest(name));
+            runs.retain(|it| Some(end_of(it)) == latest || Some(it.0.task) == self.last_tick_task(name));
+            if runs != before {
+                self.put_entry(Owner::ScheduleResults, name.as_str(), &runs);
+            }
+        }
+    }
+
+    fn with_retained_runs(&self, job: &JobName, mut runs: Vec<JobRun>) -> Vec<JobRun> {
+        runs.extend(self.runs_of(job).take(JOB_RUNS_MAX).map(job_run));
+        runs.sort_by_key(|(order, _)| Reverse(*order));
+        runs.truncate(JOB_RUNS_MAX);
+        runs
+    }
+
+    fn purged_job_runs(&self, job: &JobName) -> Vec<JobRun> {
+        let mut runs: Vec<JobRun> = self.entry(Owner::JobResults, job.as_str()).unwrap_or_default();
+        // A leader may have failed between writing the summary and the tombstone.
+        runs.retain(|(_, run)| self.get(run.id).is_none());
+        runs
+    }
+
+    fn purged_schedule_runs(&self, name: &ScheduleName) -> Vec<ScheduleRun> {
+        let mut runs: Vec<ScheduleRun> =
+            self.entry(Owner::ScheduleResults, name.as_str()).unwrap_or_default();
+        // The task may also have been restored from the archive.
+        runs.retain(|(run, _)| self.get(run.task).is_none());
+        runs
+    }
+
+    fn last_tick_task(&self, name: &ScheduleName) -> Option<TaskId> {
+        match self.schedule(name)?.progress.last?.end {
+            TickEnd::Task(id) => Some(id),
+            TickEnd::Overlapped(_) | TickEnd::Missed => None,
+        }
+    }
+}
+
+fn job_run(run: &Task) -> JobRun {
+    let summary = RunSummary {
+        id: run.id,
+        state: run.state(),
+        owner: run.spec.owner.as_deref().map(str::to_owned),
+        submitted_ms: run.submitted_ms,
+        started_ms: run.started_ms(),
+        finished_ms: run.finished_ms,
+    };
+    (run.order, summary)
+}
+
+fn schedule_run(task: &Task) -> Option<ScheduleRun> {
+    task.as_run().zip(task.as_recent_run())
+}
+
+const fn end_of((run, _): &ScheduleRun) -> End {
+    (run.ended_ms, run.task)
+}
