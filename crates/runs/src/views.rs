@@ -8,7 +8,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{JobList, JobName, JobView, RunQuery, RunView, StepState, StepTask, StepView};
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
-use task_engine::{Engine, Now, Reason, concurrency_key};
+use task_engine::{Engine, Now, Reason, limited_job};
 use task_store::Task;
 use text::excerpt;
 
@@ -222,8 +222,8 @@ fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
     else {
         return ("the run is about to start".to_owned(), None);
     };
-    let reason = match &task.spec.rules().job {
-        Some(job) if lock.key == concurrency_key(job) => {
+    let reason = match limited_job(&lock.key) {
+        Some(job) => {
             format!(
                 "job {job} has reached its concurrency limit of {}; run {} is in progress",
                 lock.max, holder.task

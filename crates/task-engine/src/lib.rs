@@ -69,7 +69,7 @@ pub use self::engine::control::{Annotation, Control};
 pub use self::engine::hook_dispatch::HOOK_LIMIT;
 pub use self::engine::hook_environment::{Inherited, json_bytes};
 pub use self::engine::job_definitions::Definition;
-pub use self::engine::locks::{concurrency_key, lock_key};
+pub use self::engine::locks::{limited_job, lock_key};
 pub use self::engine::log_space::LogState;
 pub use self::engine::operations::stamp;
 pub use self::engine::requeue::Unmet;

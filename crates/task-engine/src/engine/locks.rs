@@ -4,13 +4,15 @@
 //! runs. Only tasks of a schedule that forbids overlaps wait for that lock. It follows from the task's origin and is not stored.
 
 use proto::AttemptId;
-use proto::job::JobName;
+use proto::job::{Job, JobName};
 use proto::schedule::{Overlap, ScheduleName};
 use proto::task::Limit;
 use task_store::{Task, TaskEvent};
 
 use super::Engine;
 use super::unique::unique_lock_key;
+
+const JOB_KEY_PREFIX: &str = "\u{1}job ";
 
 impl Engine {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
@@ -61,9 +63,18 @@ impl Engine {
     /// Returns the locks and limits of a whole run. Those of a task on all nodes apply to each node instead.
     fn run_limits(&self, task: &Task) -> Vec<Limit> {
         let Some(name) = &task.spec.rules().job else { return Vec::new() };
-        // The limit protects a resource, so the current definition applies and not the run's own.
-        let max = self.jobs.get(name).and_then(|(job, _)| job.concurrency).unwrap_or(u32::MAX);
-        task.spec.rules().limits.iter().cloned().chain([Limit { key: concurrency_key(name), max }]).collect()
+        let mut limits = task.spec.rules().limits.clone();
+        if let Some((job, _)) = self.jobs.get(name) {
+            // The limit protects a resource, so the current definition applies and not the run's own.
+            limits.push(concurrency_limit(name, job));
+        } else {
+            // The job was removed or renamed. The new name comes first, so that old and new runs wait in one queue.
+            let own = self.definition(task.id()).unwrap_or_default().job;
+            let renamed = self.jobs().filter(|(_, job)| has_same_commands(job, &own));
+            limits.extend(renamed.map(|(name, job)| concurrency_limit(name, job)));
+            limits.push(concurrency_limit(name, &own));
+        }
+        limits
     }
 
     /// Returns the keys of all locks that a run holds while it is active.
@@ -101,6 +112,22 @@ fn is_fresh_trigger(task: &Task) -> bool {
 }
 
 /// Returns the key under which the runs of a job are counted. It contains a control character, so no lock has it.
-pub fn concurrency_key(job: &JobName) -> String {
-    format!("\u{1}job {job}")
+pub(super) fn concurrency_key(job: &JobName) -> String {
+    format!("{JOB_KEY_PREFIX}{job}")
+}
+
+/// Returns the name of the job whose runs are counted under this key.
+pub fn limited_job(key: &str) -> Option<&str> {
+    key.strip_prefix(JOB_KEY_PREFIX)
+}
+
+fn concurrency_limit(name: &JobName, job: &Job) -> Limit {
+    Limit { key: concurrency_key(name), max: job.concurrency.unwrap_or(u32::MAX) }
+}
+
+/// Returns true if the steps of both jobs have the same kinds and payloads, which identifies a renamed job.
+fn has_same_commands(one: &Job, other: &Job) -> bool {
+    let mut pairs = one.steps.iter().zip(&other.steps);
+    one.steps.len() == other.steps.len()
+        && pairs.all(|(a, b)| a.task.kind == b.task.kind && a.task.payload == b.task.payload)
 }

@@ -59,6 +59,16 @@ impl Control<'_> {
         RunClaim { id, keys, deadline }
     }
 
+    /// Counts an active run toward the limits that a change of the jobs has added for it.
+    pub fn extend_claim(&mut self, claim: &mut RunClaim) {
+        for key in self.db.get(claim.id).map(|task| self.run_keys(task)).unwrap_or_default() {
+            if !claim.keys.contains(&key) {
+                self.0.waiting.hold(&key, lock_holder(claim.id));
+                claim.keys.push(key);
+            }
+        }
+    }
+
     /// Finishes a run that has no unfinished steps.
     pub fn finish_run(&mut self, now: Now, claim: RunClaim, state: TaskState, note: Option<&str>) {
         self.0.finish(now, claim.id, state, note);
