@@ -33,10 +33,11 @@ pub(super) async fn run(
     client: &Client,
     output: Output,
     args: &ManyArgs,
+    with_steps: bool,
     retry: Option<&RetryArgs>,
 ) -> Result<Exit, Failure> {
-    let mut filter = args.filter.filter();
-    filter.history = retry.is_some_and(|args| args.history);
+    let filter = args.filter.filter(with_steps);
+    let filter = if retry.is_some_and(|args| args.history) { super::list::history(filter) } else { filter };
     let ignore_dependencies = retry.is_some_and(|args| args.ignore_dependencies);
     let action = if retry.is_some() { BulkAction::Retry } else { BulkAction::Cancel };
     let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };

@@ -31,7 +31,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
             "--history lists only finished tasks: omit it, or change --state",
         ));
     }
-    let filter = args.filter.filter();
+    let filter = args.filter.filter(args.steps || args.run.is_some());
     let filter = if args.history { history(filter) } else { filter };
     let periods = check_period(filter.since_ms, filter.until_ms)
         .and_then(|()| check_period(filter.ended_since_ms, filter.ended_until_ms));
@@ -45,10 +45,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         None => None,
     };
     let filter = ListFilter {
-        job: args.job.clone(),
         run: run.as_ref().map(|run| run.id),
-        // Older nodes ignore this, and their clusters have no steps.
-        without_steps: !args.steps && run.is_none() && args.job.is_none(),
         history: args.history || run.as_ref().is_some_and(|run| run.archived),
         after: args.after.clone(),
         ..filter

@@ -312,7 +312,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
 
 pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, &args.tasks.many, None).await;
+        return bulk::run(client, output, &args.tasks.many, args.steps, None).await;
     };
     let task = client.cancel(id).await?;
     changed(output, &task)?;
@@ -324,7 +324,8 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
 
 pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        return bulk::run(client, output, &args.tasks.many, Some(args)).await;
+        // The leader retries no step, and reports those that match.
+        return bulk::run(client, output, &args.tasks.many, true, Some(args)).await;
     };
     if args.with_dependents {
         let ids = if args.ignore_dependencies {

@@ -19,9 +19,6 @@ use super::{Format, TaskId, parse_pair, parse_prefix};
 pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    /// Select the runs of this job
-    #[arg(long, value_name = "NAME")]
-    pub(crate) job: Option<JobName>,
     /// Select the steps of this run, given as an ID or a unique prefix
     #[arg(long, value_name = "ID", value_parser = parse_prefix, conflicts_with = "job")]
     pub(crate) run: Option<String>,
@@ -66,6 +63,9 @@ pub(crate) struct FilterArgs {
     /// Select tasks created by this schedule
     #[arg(long, value_name = "NAME")]
     pub(crate) schedule: Option<ScheduleName>,
+    /// Select the runs of this job
+    #[arg(long, value_name = "NAME")]
+    pub(crate) job: Option<JobName>,
     /// Select tasks submitted at or after this time, given as a date or timestamp (UTC by default), or an age such as 7d
     #[arg(long, value_name = "TIME|DURATION", value_parser = parse_when)]
     pub(crate) since: Option<u64>,
@@ -81,8 +81,8 @@ pub(crate) struct FilterArgs {
 }
 
 impl FilterArgs {
-    /// Builds the filter for all tasks that match.
-    pub(crate) fn filter(&self) -> ListFilter {
+    /// Builds the filter for all tasks that match. Lists and bulk operations share it, so that they select the same tasks.
+    pub(crate) fn filter(&self, with_steps: bool) -> ListFilter {
         let mut states = self.states.clone();
         if states.contains(&TaskState::Failed) && !states.contains(&TaskState::Dead) {
             // A task that has used up its retries ends as "dead", not "failed".
@@ -101,6 +101,9 @@ impl FilterArgs {
             node: self.node.clone(),
             labels: self.labels.iter().cloned().collect::<BTreeMap<_, _>>(),
             schedule: self.schedule.clone(),
+            job: self.job.clone(),
+            // Older nodes ignore this, and their clusters have no steps.
+            without_steps: !with_steps && self.job.is_none(),
             since_ms: self.since,
             until_ms: self.until,
             ended_since_ms: self.ended_since,

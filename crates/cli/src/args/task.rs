@@ -163,7 +163,7 @@ Examples:
 
 The filters are the same as for `taskd task list`. The command counts the
 matching tasks and prompts for confirmation; without a terminal, --yes is
-required. Tasks submitted after the count are not affected.
+required. Tasks that begin to match after the count are not affected.
 
 With a filter and -o json:
   {\"matched\", \"done\", \"refused\": [{\"id\", \"message\"}…],
@@ -210,6 +210,9 @@ pub(crate) struct AckArgs {
 pub(crate) struct CancelArgs {
     #[command(flatten)]
     pub(crate) tasks: TasksArgs,
+    /// Also cancel matching tasks that runs have created for their steps and nodes; a run treats a cancelled step as failed
+    #[arg(long, requires = "filter", conflicts_with_all = ["id", "job"])]
+    pub(crate) steps: bool,
 }
 
 #[derive(Debug, Args)]

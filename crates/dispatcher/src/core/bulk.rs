@@ -40,7 +40,7 @@ pub(crate) struct Bulk {
     deferred: BTreeSet<TaskId>,
     /// The lowest position that a dependent of a processed task can have.
     dependents_from: u64,
-    /// Number of tasks that joined the failure group after the count on which a cancellation is based.
+    /// Number of tasks that began to match after the count on which a cancellation is based.
     joined: u64,
     done: BulkDone,
 }
@@ -143,9 +143,19 @@ impl Bulk {
             Some(scope) => {
                 is_in_group(db, task, scope, GroupAction::of(&self.order, scope), self.done.as_of_ms)
             }
-            None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms),
+            None => as_of.is_some_and(|ms| ms <= self.done.as_of_ms) && !self.matches_since_count(task),
         };
         is_selected && self.matches_owner(task)
+    }
+
+    /// Returns true if a task existed at the count on which a cancellation is based, but reached the filter's states or node later.
+    fn matches_since_count(&self, task: &Task) -> bool {
+        let applies = self.order.action == BulkAction::Cancel && self.scope.is_none();
+        self.order.as_of_ms.filter(|ms| applies && task.submitted_ms <= *ms).is_some_and(|ms| {
+            let mut earlier = task.attempts.iter().filter(|it| it.assigned_ms <= ms);
+            !self.states.contains(&task.state_at(ms))
+                || self.order.filter.node.as_ref().is_some_and(|node| !earlier.any(|it| it.node == *node))
+        })
     }
 
     fn matches_owner(&self, task: &Task) -> bool {
@@ -217,7 +227,8 @@ impl Core {
             if !bulk.matches(self.db(), task) {
                 let is_member =
                     cancelled_group.is_some_and(|group| self.db().failure_group(task) == Some(group));
-                joined += u64::from(is_member && bulk.matches_owner(task));
+                joined +=
+                    u64::from((is_member || bulk.matches_since_count(task)) && bulk.matches_owner(task));
                 return;
             }
             // A step is retried through its run.
@@ -248,7 +259,11 @@ impl Core {
             omit(&mut bulk.done, reason::CHANGED, expect - matched);
         }
         if joined > 0 {
-            bulk.done.warnings.push(format!("tasks that joined the group after the count were not cancelled ({}); repeat the cancellation", count(joined)));
+            let what = if bulk.scope.is_some() { "joined the group" } else { "began to match" };
+            bulk.done.warnings.push(format!(
+                "tasks that {what} after the count were not cancelled ({}); repeat the cancellation",
+                count(joined)
+            ));
         }
         bulk.stage = Stage::Act;
         None

@@ -28,6 +28,25 @@ impl Task {
         if !self.state().is_final() && self.state() != TaskState::Running {
             self.push_step(Step { at_ms, state: self.state(), until_ms: self.until() });
         }
+        // A run has no attempts, and a retry resets its start time.
+        if let Some(at_ms) = self.run.as_ref().and_then(|run| run.started_ms)
+            && self.state() == TaskState::Running
+        {
+            self.push_step(Step { at_ms, state: TaskState::Running, until_ms: None });
+        }
+    }
+
+    /// Returns the state that an unfinished task had at an earlier time, as far as its retained history shows.
+    pub fn state_at(&self, at_ms: u64) -> TaskState {
+        let steps = self.history.iter().flat_map(|it| &it.steps).map(|step| (step.at_ms, step.state));
+        let open = self.attempts.iter().filter(|it| it.ended_ms.is_none_or(|ms| ms > at_ms));
+        let starts = open.map(|it| it.assigned_ms).chain(self.run.as_ref().and_then(|run| run.started_ms));
+        let changes = steps.chain(starts.map(|ms| (ms, TaskState::Running)));
+        if changes.clone().all(|(ms, _)| ms <= at_ms) {
+            return self.state();
+        }
+        let latest = changes.filter(|(ms, _)| *ms <= at_ms).max_by_key(|(ms, _)| *ms);
+        latest.map_or(TaskState::Queued, |(_, state)| state)
     }
 
     /// Stores when an attempt's process was started. The runner reports this time only together with the attempt's end.

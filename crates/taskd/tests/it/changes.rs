@@ -135,5 +135,5 @@ async fn all_that_match_are_changed_and_no_more_than_were_counted() {
     never.refused(2, &["retry applies only to tasks that finished unsuccessfully; remove state succeeded"]);
     cluster.cli(&["task", "cancel"]).await.refused(2, &["<ID>"]);
     let log = cluster.cli(&["audit", "-o", "json"]).await.stdout;
-    assert!(log.contains("cancel: state queued, name prefix scrub; 1500 tasks"), "{log}");
+    assert!(log.contains("cancel: state queued, name prefix scrub, without steps; 1500 tasks"), "{log}");
 }

@@ -248,6 +248,9 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
     assert_eq!((&listed[0]["state"], &listed[0]["detail"]), (&"failed".into(), &"exit 4".into()));
     let text = cluster.cli(&["schedule", "show", "monthly"]).await.stdout;
     assert!(text.contains("SCHEDULED") && text.contains("exit 4") && text.contains(&runs[0][..8]), "{text}");
+    assert!(text.contains(&format!("task {} (failed)", runs[0])), "{text}");
+    let list = cluster.cli(&["schedule", "list"]).await.stdout;
+    assert!(list.contains("failed"), "a triggered run is the last result: {list}");
 }
 
 /// By what they take of the coordination service, and by age.

@@ -120,3 +120,28 @@ async fn a_run_is_scheduled_cancelled_and_timed_out_as_a_whole() {
     late.refused(125, &["timed_out"]);
     assert_eq!(late.json()["steps"][1]["tasks"], json!([]), "no step starts after a timeout");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_cancel_selects_what_the_same_filter_lists() {
+    let cluster = Cluster::start(1).await;
+    apply(&cluster, SLOW).await;
+    let run = cluster.submit(&["--job", "slow"]).await;
+    until("the first step starts", SOON, async || {
+        (states(&cluster, &run).await[0] == "running").then_some(())
+    })
+    .await;
+    cluster.submit(&["--", "sleep", "600"]).await;
+    for (filter, count) in
+        [(&["--kind", "exec"][..], 1), (&["--kind", "exec", "--steps"], 2), (&["--job", "slow"], 1)]
+    {
+        let page = succeeds(&cluster, &[&["task", "list", "-o", "json"], filter].concat()).await.json();
+        assert_eq!(page["tasks"].as_array().unwrap().len(), count, "{filter:?}");
+        let cancel = [&["task", "cancel", "--dry-run", "-o", "json"], filter].concat();
+        assert_eq!(succeeds(&cluster, &cancel).await.json()["matched"], count, "{filter:?}");
+    }
+    let done = succeeds(&cluster, &["task", "cancel", "--kind", "exec", "--yes", "-o", "json"]).await.json();
+    assert_eq!(done["done"], 1);
+    assert_eq!(states(&cluster, &run).await, ["running", "pending"]);
+    succeeds(&cluster, &["task", "cancel", "--job", "slow", "--yes"]).await;
+    cluster.reaches(&run, &["cancelled"]).await;
+}

@@ -5,6 +5,7 @@ mod interactions;
 mod nodes;
 mod notices;
 mod prefixes;
+mod views;
 
 use std::time::Duration;
 
