@@ -11,7 +11,7 @@ test("a kind is paused, and its failures are retried, cancelled and acknowledged
   context.after(() => browser.close());
   const url = browser.at("calm");
   const page = await browser.page(`${url}#workers`);
-  /** @type {(path: string, data: object) => Promise<{starts: {attempt: object, payload: string}[]}>} */
+  /** @type {(path: string, data: object) => Promise<{starts: {attempt: {task: string}, payload: string}[]}>} */
   const post = async (path, data) => {
     const response = await page.context().request.post(new URL(`v1/${path}`, url).href, { data });
     assert.ok(response.ok(), await response.text());
@@ -51,5 +51,17 @@ test("a kind is paused, and its failures are retried, cancelled and acknowledged
   await kind.getByRole("button", { name: "Pause" }).waitFor();
   const resumed = await sync({ wait_ms: 2_000 });
   assert.deepEqual(resumed.starts.map(({ payload }) => payload).sort(), ["order 1234 timed out", "order 7 timed out"]);
+
+  // One task snoozes, and the other fails with log records.
+  const [first, second] = resumed.starts.toSorted((one, two) => two.payload.localeCompare(one.payload)).map(({ attempt }) => attempt);
+  await sync({ ends: [
+    { attempt: first, outcome: "failed", snoozed: true, retry_after_ms: 3_600_000 },
+    { attempt: second, outcome: "failed", error: { message: "rejected", log: "INFO connecting\nERROR <b>550</b>" } },
+  ] });
+  await page.setViewportSize({ width: 1400, height: 900 });
+  await page.goto(`${url}#task?id=${first.task}`);
+  await page.locator("td.end:not(.bad)", { hasText: /^snoozed/ }).waitFor();
+  await page.goto(`${url}#task?id=${second.task}`);
+  await page.locator("#log-records", { hasText: "ERROR <b>550</b>" }).waitFor();
   assert.deepEqual([...page.wrong, ...page.consoleErrors], []);
 });

@@ -114,6 +114,7 @@ class Cluster {
   }
 
   bulk({ action, filter = {}, expect }) {
+    if (filter.state?.split(",").some((state) => !CAN[action].includes(state))) throw new Problem(400, `${action} does not apply to a state in the filter`);
     const chosen = this.tasks.filter((task) => this.matches(task, filter) && CAN[action].includes(task.state));
     if (expect === undefined) return { matched: chosen.length, done: 0, refused: [], refused_more: 0, as_of_ms: Date.now() };
     if (chosen.length > expect) throw new Problem(409, `${chosen.length} tasks now match, expected ${expect}; try again`, "conflict");

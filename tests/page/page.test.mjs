@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 
 import { behind, open, real, submit, unfit } from "./browser.mjs";
-import { EVIL } from "./scenes.mjs";
+import { EVIL, task } from "./scenes.mjs";
 
 const LONG_MS = 200; // whoever waits longer feels a stall
 
@@ -317,4 +317,30 @@ test("many changes cause few requests", { skip: real }, async () => {
   const before = all();
   await page.waitForTimeout(3_000);
   assert.ok(all() > 0 && all() - before <= 12, JSON.stringify(calm.asked));
+});
+
+test("Friday's failures are listed and red on Monday", { skip: real }, async () => {
+  const calm = browser.mock.cluster("calm");
+  const [recovered, skipping] = calm.schedules;
+  const failure = (title, schedule) => task(title, "failed", { ago: 4_000, tries: [["n2", 4_000, 1, { exited: { code: 1 } }]], schedule });
+  const run = (state, minutes) => ({ state, at_ms: Date.now() - minutes * 60_000, took_ms: 60_000 });
+  recovered.recent = [run("failed", 4_000), run("succeeded", 1)];
+  Object.assign(skipping, { recent: [run("failed", 4_000)], last: { at_ms: Date.now(), end: "missed" }, last_state: null });
+  const flaky = Array.from({ length: 120 }, () => failure("flaky", recovered.name));
+  calm.tasks = [...flaky, failure("payroll"), failure("invoices", skipping.name)];
+
+  const page = await browser.page(browser.at("calm"));
+  const titles = (heading) => page.locator(`h2:text("${heading}") + .problems a.open`);
+  await titles("a later run succeeded").first().waitFor();
+  assert.deepEqual(await titles("Needs attention").allTextContents(), ["payroll", "invoices"]);
+  const bars = page.locator("tr", { hasText: recovered.name }).locator(".runs rect");
+  const fills = await bars.evaluateAll((all) => all.map((bar) => getComputedStyle(bar).fill));
+  const red = await page.locator(".problems .what .bad").first().evaluate((word) => getComputedStyle(word).color);
+  assert.deepEqual(fills.map((fill) => fill === red), [true, false]);
+
+  const payroll = page.locator(".problems li", { hasText: "payroll" });
+  await payroll.getByRole("button", { name: "Acknowledge" }).click();
+  await page.locator("#ask").getByRole("button", { name: "Acknowledge" }).click();
+  await payroll.waitFor({ state: "detached" });
+  assert.deepEqual([...page.wrong, ...(await unfit(page))], []);
 });

@@ -2,7 +2,7 @@
 import { Decoder } from "./ansi.js";
 import { now } from "./api.js";
 import { searchField } from "./find.js";
-import { bytes, clock, end, precise, span, succeeded } from "./format.js";
+import { bytes, clock, end, precise, snoozed, span, succeeded } from "./format.js";
 import { partialRemark } from "./output.js";
 import { bar, head, last, named } from "./parts.js";
 import { s } from "./store.js";
@@ -35,11 +35,11 @@ export function tries({ submitted_ms, finished_ms, attempts, spec }) {
     <tbody>${attempts.map(({ number, node, assigned_ms, started_ms, ended_ms, end: how, leftovers, usage }, index) => {
       const began = started_ms ?? assigned_ms;
       const ended = ended_ms ?? till;
-      const bad = how && !succeeded(how);
+      const bad = how && !succeeded(how) && !snoozed(how);
       return html`<tr>
         <td>${number}</td>
         <td>${node}</td>
-        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && !bad ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
+        <td class=${bad ? "bad end" : "end"} title=${how ? end(how) : nothing}>${!how ? "running" : onWorker && succeeded(how) ? "succeeded" : named(end(how))}${killed(leftovers)}</td>
         <td class="number">${span(ended - began)}</td>
         ${measured ? html`<td class="number">${usage ? precise(usage.cpu_ms) : "–"}</td><td class="number">${usage ? bytes(usage.peak_memory_bytes) : "–"}</td>` : nothing}
         <td class="bar">${bar(at(began), at(ended), bad, at(attempts[index - 1]?.ended_ms ?? from))}</td>

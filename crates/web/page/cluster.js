@@ -9,6 +9,10 @@ const PACE = 1_000;
 const CHANGES_MAX = 200;
 const CACHE_MAX = 500;
 const PROBE_PAUSE = 60_000; // time after which filters that the cluster rejected are tried again
+const FAILURE_PAGES_MAX = 5;
+
+/** The number of items in each list of the overview. */
+export const PROBLEMS_SHOWN = 6;
 
 let rejectedAt = 0;
 
@@ -30,13 +34,29 @@ export async function listTasks(query, optional, signal) {
   }
 }
 
+/** Returns true if a later run of a failed task's schedule has succeeded. */
+export function hasRecovered({ spec, finished_ms }) {
+  const recent = spec.origin && s.schedules?.find(({ name }) => name === spec.origin.schedule)?.recent;
+  return Boolean(recent?.some(({ state, at_ms }) => state === "succeeded" && at_ms >= finished_ms));
+}
+
 const LISTS = {
   nodes: async () => (s.nodes = (await get("nodes")).nodes),
   vips: async () => (s.vips = (await get("vips")).services),
   schedules: async () => (s.schedules = (await get("schedules")).schedules),
   async failed() {
     if (s.failed && pointed(".problems")) return later("failed");
-    s.failed = (await listTasks({ state: BAD.join(), limit: 100 }, { without_steps: true, unacknowledged: true })).tasks;
+    const failed = [];
+    let cursor;
+    // Acknowledged failures, or those of a schedule that has recovered, can fill whole pages.
+    for (let page = 0; page < FAILURE_PAGES_MAX; page += 1) {
+      const { tasks, next } = await listTasks({ state: BAD.join(), limit: 100, cursor }, { without_steps: true, unacknowledged: true });
+      failed.push(...tasks);
+      cursor = next;
+      if (cursor && !s.schedules) await LISTS.schedules();
+      if (!cursor || failed.filter((task) => !hasRecovered(task)).length > PROBLEMS_SHOWN) break;
+    }
+    Object.assign(s, { failed, hasOlderFailures: Boolean(cursor) });
   },
   past: async () => past((await listTasks({ ended_since_ms: now() - 6 * 3_600_000, limit: 40 }, { without_steps: true })).tasks),
 };

@@ -126,10 +126,16 @@ async function one(what, id, options = {}) {
   tell(`${words}. ${plural(dependents, "dependent task remains", "dependent tasks remain")} cancelled`, { offer });
 }
 
+/** Returns the request for the listed tasks that allow an action, or null if none of the selected states does. */
+function bulkRequest(action) {
+  const state = s.filter.state ? s.filter.state.split(",").filter((name) => CAN[action].includes(name)).join() : undefined;
+  return state === "" ? null : { action, filter: { ...filter(), state } };
+}
+
 async function all(what) {
-  const order = { action: what, filter: filter() };
+  const order = bulkRequest(what);
   const withHistory = (cursor, more) => post("tasks/bulk", { ...order, filter: { ...order.filter, history: true, cursor }, ...more });
-  const counted = await post("tasks/bulk", order);
+  const counted = order ? await post("tasks/bulk", order) : { matched: 0 };
   const { matched, as_of_ms } = counted;
   if (matched === 0 && omissions(counted).length > 0) return became(what, counted, withHistory);
   if (matched === 0) return tell(`No matching tasks can be ${what === "retry" ? "retried" : "cancelled"}`);
@@ -273,7 +279,10 @@ export const orders = {
   mark: (id, _, event) => mark(id, event?.shiftKey),
   /** Without a number nothing is changed, and only counted. */
   async every() {
-    const number = async (action) => [action, (await post("tasks/bulk", { action, filter: filter() })).matched];
+    const number = async (action) => {
+      const request = bulkRequest(action);
+      return [action, request ? (await post("tasks/bulk", request)).matched : 0];
+    };
     found.every = Object.fromEntries(await Promise.all(["retry", "cancel"].map(number)));
   },
   none: unmark,

@@ -1,18 +1,15 @@
 // The overview: what waits for a person, what goes on by itself, and the figures.
 import { now } from "./api.js";
-import { hasNewFilters, lastLine } from "./cluster.js";
+import { hasNewFilters, hasRecovered, lastLine, PROBLEMS_SHOWN as SHOWN } from "./cluster.js";
 import { events } from "./events.js";
 import { count, plural, span, title, when } from "./format.js";
 import { advice, ended, named, noTask, order, retry, toSchedule, toTask, toTasks, toVip } from "./parts.js";
 import { nodes, vips } from "./places.js";
-import { became, schedules } from "./schedules.js";
+import { schedules } from "./schedules.js";
 import { BAD, ofVip, sign } from "./states.js";
 import { led, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
-
-const SHOWN = 6;
-const RECENT = 24 * 3_600_000; // what failed earlier has been seen by now
 
 export const overview = () => html`
   <h1 class="unseen">Overview</h1>
@@ -27,11 +24,13 @@ export const overview = () => html`
 
 /** What is wrong besides the sentence: first what waits for a person, then what goes on by itself. */
 const problems = () => {
-  const yours = [...orders(), ...troubles(), ...failures()];
+  const yours = [...orders(), ...troubles(), ...failures(false)];
+  const allFailed = html`<a href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`;
   const itself = [...fences(), ...moves(), ...waits()];
   return html`<section class="wrong">
-    ${list("Needs attention", yours, html`<a href=${toTasks({ state: BAD.join() })}>View all ${count(sum(...BAD))} failed tasks</a>`)}
+    ${list("Needs attention", yours, allFailed, s.hasOlderFailures)}
     ${list("In progress", itself, `and ${count(itself.length - SHOWN)} more`)}
+    ${list("Failed, but a later run succeeded", failures(true), allFailed)}
     ${s.status.notes.length > 0 ? html`<h2>Notes</h2><ul class="problems">${s.status.notes.map((note) => html`<li class="note">${named(note)}</li>`)}</ul>` : nothing}
   </section>`;
 };
@@ -55,14 +54,9 @@ const troubles = () => [
     { id: `schedule-${name}`, sign: "conflict", subject: html`<a class="open" href=${toSchedule(name)}>${name}</a>`, what: advice(trouble) })),
 ];
 
-/** Tasks that failed lately. Those whose schedule has succeeded since need nobody. */
-const failures = () => {
-  const since = now() - RECENT;
-  const hasRecovered = ({ spec }) => {
-    const schedule = s.schedules?.find(({ name }) => name === spec.origin?.schedule);
-    return schedule && !BAD.includes(became(schedule));
-  };
-  const open = (s.failed ?? []).filter((task) => task.finished_ms > since && !task.acknowledged && !hasRecovered(task));
+/** Unacknowledged failures of any age: those whose schedule has succeeded since, or the others. */
+const failures = (isRecovered) => {
+  const open = (s.failed ?? []).filter((task) => !task.acknowledged && hasRecovered(task) === isRecovered);
   return open.map((task, at) => ({
     id: task.id,
     task: task.id,
@@ -98,14 +92,14 @@ const waits = () => {
   return [{ id: "retrying", sign: "retrying", subject: html`<a class="open" href=${toTasks({ state: "retrying" })}>${plural(retrying, "task")}</a>`, what: "failed and will be retried after a delay" }];
 };
 
-function list(name, items, all) {
-  if (items.length === 0) return nothing;
+function list(name, items, all, hasMore = false) {
+  if (items.length === 0 && !hasMore) return nothing;
   return html`<h2>${name}</h2>
     <ul class="problems">
       ${repeat(items.slice(0, SHOWN), ({ id }) => id, (item) => html`<li data-id=${item.task ?? nothing}>
         <b>${sign(item.sign)}<span class="clamp">${item.subject}</span></b> <span class="what">${item.what}</span> <time>${item.at || nothing}</time> ${item.act ? html`<div class="acts">${item.act}</div>` : nothing}
       </li>`)}
-      ${items.length > SHOWN ? html`<li class="more">${all}</li>` : nothing}
+      ${items.length > SHOWN || hasMore ? html`<li class="more">${all}</li>` : nothing}
     </ul>`;
 }
 

@@ -4,16 +4,21 @@ import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, plural, span, when } from "./format.js";
 import { archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
-import { BAD, state, tone } from "./states.js";
+import { BAD, isFinal, state, tone } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
-/** The newest run, if it began after the newest tick: it is that tick's, or somebody has triggered it. */
-const after = ({ last, recent = [] }) => recent.findLast(({ at_ms }) => at_ms >= (last?.at_ms ?? 0));
+/** Returns the run that finished last, unless a tick has come since. While the latest tick's task is unfinished, only a failure
+ * takes precedence over it. `taskd schedule list` applies the same rule. */
+function after({ last, last_state, recent = [] }) {
+  const run = recent.at(-1);
+  if (!run || run.at_ms + (run.took_ms ?? 0) < (last?.at_ms ?? 0)) return undefined;
+  return !last_state || isFinal(last_state) || BAD.includes(run.state) ? run : undefined;
+}
 
 /** What became of a schedule's newest run: a task's state, if there is one. */
-export const became = (schedule) => after(schedule)?.state ?? schedule.last_state;
+const became = (schedule) => after(schedule)?.state ?? schedule.last_state;
 
 /** How a schedule stands: paused, or what its newest run or tick became. */
 function stands(schedule) {
@@ -54,14 +59,14 @@ function row(schedule) {
 
 const took = (run) => Math.max(0, run.ended_ms - run.tick_ms);
 
-/** A bar for each run, as high as it took long, the newest at the right. What failed is as high as can be, and red if it was the last. */
+/** A bar for each run, as high as it took long, the newest at the right. Failures are red and have the full height. */
 export function history(runs = []) {
   if (runs.length === 0) return nothing;
   const longest = Math.max(1, ...runs.map(({ took_ms = 0 }) => took_ms));
   const failed = runs.filter((run) => BAD.includes(run.state)).length;
   const one = (run, at) => {
     const high = BAD.includes(run.state) ? 18 : 3 + (9 * (run.took_ms ?? 0)) / longest;
-    return svg`<rect class=${at === runs.length - 1 ? tone(run.state) : ""} x=${at * 7} y=${18 - high} width="4" height=${high} rx="1" />`;
+    return svg`<rect class=${tone(run.state)} x=${at * 7} y=${18 - high} width="4" height=${high} rx="1" />`;
   };
   return html`<svg class="runs" width=${runs.length * 7} height="18" role="img" aria-label="${plural(runs.length, "run")}, ${failed} failed">${runs.map(one)}</svg>`;
 }

@@ -8,6 +8,7 @@ export const s = {
   vips: null,
   schedules: null,
   failed: null, // the newest tasks that ended badly
+  hasOlderFailures: false, // true if `failed` is incomplete
   changes: [], // what happened, newest first
   held: null, // the same, while the reader holds it
   known: {}, // when each of these was answered
