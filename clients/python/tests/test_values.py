@@ -186,6 +186,10 @@ def leading(session, day: date, count: int = 1) -> str:
     return repr((day, count))
 
 
+def annotated(session: Session, day: date, count: int = 1) -> str:
+    return repr((day, count))
+
+
 def trailing(day: date, count: int, session: Session) -> str:
     return repr((day, count))
 
@@ -196,8 +200,8 @@ def trailing(day: date, count: int, session: Session) -> str:
         (obscurely(leading), ["session"]),
         (explicitly(leading), None),
         (by_keyword(trailing), None),
-        (with_session(leading), None),
-        (through_helper(with_session(leading)), None),
+        (obscurely(annotated), None),
+        (through_helper(with_session(annotated)), None),
     ],
 )
 def test_types_and_templates_skip_injected_parameters(function: Any, injected: list[str] | None) -> None:
@@ -216,6 +220,19 @@ def test_hidden_parameters_accept_json_but_are_not_guessed(typed: bool) -> None:
         assert app.task(obscurely(leading)).submit("today").result() == "('today', 1)"
         with pytest.raises(TypeError, match="injected="):
             app.task(lock="{count}")(obscurely(leading)).submit("today")
+
+
+def test_a_key_is_not_guessed_for_a_decorator_that_may_supply_json() -> None:
+    @through_helper
+    def plain(day: date, count: int = 1) -> int:
+        return day.year * count
+
+    app = App("a", typed=True)
+    with app.testing():
+        task, locked = app.task(plain), app.task(name="locked", lock="{day}")(plain)
+        assert task.submit(DAY).result() == locked.submit(day=DAY).result() == DAY.year
+        with pytest.raises(TypeError, match="injected="):
+            locked.submit(DAY)
 
 
 def test_an_ambiguous_call_is_reported(caplog: pytest.LogCaptureFixture) -> None:

@@ -11,9 +11,8 @@ from inspect import Parameter
 from typing import Any, NamedTuple
 
 from . import _json, _results
-from ._decorators import inserted_arguments
 from ._log import warn_once
-from ._typed import Codec
+from ._typed import Codec, UnsupportedType
 
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _INJECTED_HINT = "if a decorator supplies arguments, name them in injected=[...]"
@@ -87,6 +86,8 @@ class Signature:
             return {}
         positional, keywords, is_guess = self._bind(len(args) + piped, *kwargs)
         if is_guess:
+            if self._typed:
+                raise TypeError(self._ambiguity())
             # Version 0.3 accepted such calls, and most decorators insert nothing.
             warn_once(self._ambiguity())
         given = dict(zip(positional[piped:], args, strict=True))
@@ -124,7 +125,8 @@ class Signature:
         piped: bool,
     ) -> Arguments:
         positional, keywords, is_guess = self._bind(len(args) + piped, *kwargs)
-        if is_guess and self._typed:
+        # If the first parameter has a JSON type, its validation detects shifted arguments.
+        if is_guess and not self._codec(self.names[0]) and any(map(self._codec, self.names)):
             raise TypeError(self._ambiguity())
         return (
             list(map(convert, positional[piped:], args)),
@@ -154,12 +156,12 @@ class Signature:
 
     def _codec(self, name: str) -> Codec | None:
         codec = self._codecs(name)
-        if isinstance(codec, str):
-            warn_once(codec)
+        if isinstance(codec, TypeError):
+            warn_once(str(codec))
             return None
         return codec
 
-    def _resolve(self, name: str) -> Codec | str | None:
+    def _resolve(self, name: str) -> Codec | TypeError | None:
         """Returns the codec of an annotated parameter or of `return`, or the reason why it has none."""
         declared = self._declared
         annotation = declared.return_annotation if name == "return" else declared.parameters[name].annotation
@@ -173,7 +175,7 @@ class Signature:
         try:
             return Codec(annotation, namespace, self._subject(name))
         except TypeError as error:
-            return str(error)
+            return error.with_traceback(None)
 
     def _match(self, count: int, *keywords: str) -> _Binding:
         _json.check(keywords, f"a keyword of {self._name}")
@@ -183,16 +185,14 @@ class Signature:
             except TypeError as error:
                 problem = str(error)
             else:
-                is_declared = all(self._parameters.get(n) is p for n, p in candidate.parameters.items())
-                is_guess = is_declared and self._could_shift(count, keywords)
+                is_guess = candidate is self._declared and self._could_shift(count, keywords)
                 return self._binding(candidate, count, keywords)._replace(is_guess=is_guess)
         raise TypeError(f"invalid arguments for {self._name}: {problem}")
 
     def _could_shift(self, count: int, keywords: Sequence[str]) -> bool:
-        if count and self.names and self._is_uncertain and self._inserted is None:
+        if count and self.names and self._is_uncertain:
             with suppress(TypeError):
-                for length in (count, count + 1):
-                    self._declared.bind(*range(length), **dict.fromkeys(keywords))
+                self._declared.bind(*range(count + 1), **dict.fromkeys(keywords))
                 return True
         return False
 
@@ -201,10 +201,6 @@ class Signature:
             f"cannot determine whether a decorator of {self._name} supplies {self.names[0]!r}: "
             "pass the arguments by keyword, or list the supplied ones in injected=[...], which can be empty"
         )
-
-    @functools.cached_property
-    def _inserted(self) -> int | None:
-        return inserted_arguments(self._function)
 
     def _candidates(self) -> Iterator[inspect.Signature]:
         """Yields the signatures that a direct call may have, starting with the most likely one."""
@@ -216,15 +212,12 @@ class Signature:
             wrapper = _without(parameters_of(self._function, follow_wrapped=False), self._supplied)
         if wrapper.parameters.keys() <= set(self.names):
             yield wrapper
-        leading = [p.name for p in self._parameters.values() if p.kind < p.VAR_POSITIONAL]
-        visible = _without(self._declared, leading[: self._inserted]) if self._inserted else self._declared
         # A parameter whose type has no JSON form, such as a database session, cannot be submitted.
-        opaque = [name for name in self.names if isinstance(self._codecs(name), str)]
-        if self._inserted is not None:
-            yield visible
-        if opaque:
-            yield _without(visible, opaque)
-        yield visible
+        if opaque := [name for name in self.names if isinstance(self._codecs(name), UnsupportedType)]:
+            yield _without(self._declared, opaque)
+        yield self._declared
+        if unresolved := [name for name in self.names if isinstance(self._codecs(name), TypeError)]:
+            yield _without(self._declared, unresolved)
         yield wrapper
 
     def _binding(self, candidate: inspect.Signature, count: int, keywords: Sequence[str]) -> _Binding:

@@ -28,11 +28,15 @@ def require_pydantic() -> None:
     pydantic.TypeAdapter(datetime)
 
 
+class UnsupportedType(TypeError):
+    """An annotation was resolved, and its type has no JSON form."""
+
+
 class Codec:
     """The JSON form of one annotation. All methods raise `TypeError` with a message about `subject`."""
 
     def __init__(self, annotation: object, namespace: dict[str, Any], subject: str) -> None:
-        from pydantic import TypeAdapter
+        from pydantic import PydanticSchemaGenerationError, TypeAdapter
 
         self._subject = subject
         try:
@@ -43,7 +47,8 @@ class Codec:
             self._adapter.rebuild()
         except Exception as error:  # noqa: BLE001 - an annotation is an arbitrary expression
             reason = str(error).partition("\n")[0].partition(". ")[0]
-            raise TypeError(f"the annotation of {subject} is ignored: {reason}") from None
+            kind = UnsupportedType if isinstance(error, PydanticSchemaGenerationError) else TypeError
+            raise kind(f"the annotation of {subject} is ignored: {reason}") from None
 
     def encode(self, value: object) -> Any:
         """Returns the JSON form, after checking that `decode` restores the value."""
