@@ -1,29 +1,26 @@
 """Tasks that leave background work behind, on top of those in hazards.py."""
 
 import asyncio
+import multiprocessing
 import os
-import signal
 import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from types import ModuleType
 
 from hazards import app, note, state, wait_for
 from taskd_worker import context
-from taskd_worker._worker import executor, thread_executor
+from taskd_worker._worker import executor
 
-executor._LONG_WAIT_SECONDS = thread_executor._LINGER_SECONDS = 0.1
+executor._LONG_WAIT_SECONDS, executor._GRACE_SECONDS = 3, 0.1
 
 LIBRARY = """
 import concurrent.futures, threading, time
 
-class Service(threading.Thread):
-    def run(self):
-        time.sleep(600)
-
-def start(function, *args):
-    threading.Thread(target=function, args=args).start()
+def start():
+    threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
 
 def submit(function, *args):
     concurrent.futures.ThreadPoolExecutor(1).submit(function, *args)
@@ -34,22 +31,24 @@ exec(LIBRARY, vars(library))  # noqa: S102 - the module must appear to be instal
 
 
 @app.task
-def use_library(fail: bool) -> int:
-    library.start(time.sleep, 600)
-    library.Service().start()
-    if fail:
-        raise KeyError
-    library.submit(time.sleep, 600)
+def start_service(what: str, gate: str = "never") -> int:
+    if what == "thread":
+        threading.Thread(target=lambda: wait_for(gate) or note("finished", 1)).start()
+    elif what == "job":
+        ThreadPoolExecutor(1).submit(wait_for, gate)
+    else:
+        library.start()
+        library.submit(time.sleep, 600)
+        subprocess.Popen(["sh", "-c", "sleep 600; true"])
     return os.getpid()
 
 
 @app.task
-def start_service() -> None:
-    def refresh() -> None:
-        while True:
-            time.sleep(600)
-
-    threading.Thread(target=refresh).start()
+def fail_cleanly() -> None:
+    subprocess.run(["true"], check=True)
+    state["pool"] = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+    state["pool"].submit(int).result()
+    raise KeyError
 
 
 @app.task(retries=1, retry_backoff="1ms")
@@ -58,25 +57,20 @@ async def abandon(what: str) -> None:
     if context().attempt > 1:
         note(context().id, pid)
         return
-    if what == "daemon":
-        threading.Thread(target=wait_for, args=("never",), daemon=True).start()
-    elif what == "library":
-        started = threading.Event()
-        library.start(lambda: started.set() or wait_for("never"))
-        started.wait(60)
+    if what == "library":
+        library.start()
     elif what == "coroutine":
         state["task"] = asyncio.gather(asyncio.sleep(600))
+    elif what == "asyncio":
+        state["process"] = await asyncio.create_subprocess_exec("sleep", "600")
     else:
-        pid = spawn()
+        spawn(what)
     note(context().id, pid)
     raise KeyError
 
 
-def spawn() -> int:
-    return subprocess.Popen(["sleep", "600"]).pid
-
-
-@app.task
-def set_alarm() -> int:
-    signal.alarm(600)
-    return os.getpid()
+def spawn(how: str) -> None:
+    if how == "orphan":
+        os.system("sleep 600 &")
+    else:
+        multiprocessing.get_context(how).Process(target=time.sleep, args=(600,), daemon=True).start()

@@ -1,15 +1,16 @@
 """An attempt is held by exactly the unfinished work that it has handed to other threads."""
 
 import asyncio
+import os
+import pickle
 import queue
-import runpy
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from multiprocessing.pool import ThreadPool
-from pathlib import Path
+from multiprocessing.process import BaseProcess
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -18,7 +19,7 @@ import anyio.to_thread
 import pytest
 from asgiref.sync import sync_to_async
 from processes import until
-from taskd_worker._worker import offloading, stacks
+from taskd_worker._worker import offloading
 from taskd_worker._worker.work import Hold, Work, owner
 
 
@@ -31,6 +32,9 @@ def tracking(monkeypatch: pytest.MonkeyPatch) -> None:
         (queue.Queue, "get"),
         (queue.Queue, "put"),
         (subprocess.Popen, "__init__"),
+        (BaseProcess, "start"),
+        *[(kind, "_get") for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue)],
+        *[(os, name) for name in ("system", "posix_spawn", "posix_spawnp")],
     ]:
         monkeypatch.setattr(target, name, getattr(target, name))
     offloading.install()
@@ -71,8 +75,8 @@ WAYS = {
     "apply": (Hold.ALWAYS, lambda pools, job: pools.threads.apply_async(job)),
     "map": (Hold.ALWAYS, lambda pools, job: pools.threads.map_async(job, [1])),
     "imap": (Hold.ALWAYS, lambda pools, job: pools.threads.imap(job, [1])),
-    "thread": (Hold.ALWAYS, lambda _, job: threading.Thread(target=job).start()),
-    "daemon": (Hold.LEFTOVER, lambda _, job: threading.Thread(target=job, daemon=True).start()),
+    "thread": (Hold.BRIEFLY, lambda _, job: threading.Thread(target=job).start()),
+    "daemon": (Hold.IF_FAILED, lambda _, job: threading.Thread(target=job, daemon=True).start()),
 }
 
 
@@ -82,7 +86,7 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
 
     async def attempt() -> None:
         started, finish = threading.Event(), threading.Event()
-        work = Work(SimpleNamespace(id="a", attempt=1))
+        work = Work(SimpleNamespace(id="a", attempt=1, _start={"locked": True}))
 
         def job(*_: object) -> None:
             started.set()
@@ -110,20 +114,8 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
     asyncio.run(twice())
 
 
-def test_an_idle_consumer_does_not_hold_a_handler_that_has_returned() -> None:
-    work, consumer = Work(SimpleNamespace(id="a", attempt=1)), Custom()
-    token = owner.set(work)
-    try:
-        threading.Thread(target=consumer.serve).start()
-        work.has_returned = True
-        until(lambda: work.hold() is Hold.LEFTOVER, "the idle consumer")
-    finally:
-        owner.reset(token)
-        consumer.jobs.put(None)
-
-
 def test_a_consumer_that_polls_holds_only_until_its_queue_is_drained() -> None:
-    work, stop = Work(SimpleNamespace(id="a", attempt=1)), threading.Event()
+    work, stop = Work(SimpleNamespace(id="a", attempt=1, _start={"locked": True})), threading.Event()
     jobs: queue.Queue[threading.Event] = queue.Queue()
     first, second = threading.Event(), threading.Event()
 
@@ -145,18 +137,5 @@ def test_a_consumer_that_polls_holds_only_until_its_queue_is_drained() -> None:
         stop.set()
 
 
-@pytest.mark.parametrize(
-    ("loop", "is_service"),
-    [
-        ("while True: work()", True),
-        ("while not self._stop.wait(5): work()", True),
-        ("while self.running: work()", True),
-        ("while self.running: self.running = work()", False),
-        ("while not stop.is_set(): work() or stop.set()", False),
-        ("while items: work()", False),
-        ("while True:\n  if work(): break", False),
-    ],
-)
-def test_only_a_loop_that_cannot_finish_is_a_service(tmp_path: Path, loop: str, is_service: bool) -> None:
-    (path := tmp_path / "service.py").write_text(f"def run():\n {loop}\n")
-    assert stacks._has_no_exit(runpy.run_path(str(path))["run"].__code__) is is_service
+def test_a_wrapped_function_can_be_sent_to_a_process_pool() -> None:
+    assert pickle.loads(pickle.dumps(os.system)) is os.system

@@ -57,23 +57,23 @@ def test_a_task_is_exposed_to_its_neighbors_only_once(site: Site, fault: str) ->
 
 
 def test_an_app_that_loads_only_once_still_runs_isolated_tasks(site: Site) -> None:
-    (site.directory / "single.py").write_text("from hazards import app\nopen('lock', 'x')")
+    lock = "import fcntl\nfcntl.lockf(file := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+    (site.directory / "single.py").write_text(f"{lock}\nfrom hazards import app")
     with site.worker("thread", 4, module="single") as worker:
         first = hazards.hold.submit("go")
-        pid = site.started(first)
-        once = hazards.hold.using(on_lost="fail").submit("go")
-        until(lambda: "FileExistsError" in worker.log(), "the error")
-        assert not site.notes(once.id)
+        site.started(first)
+        once = hazards.hold.using(on_lost="fail").submit_many([("go",)] * 2)
+        until(lambda: "BlockingIOError" in worker.log(), "the error")
+        assert not site.notes(once[0].id)
         site.open("go")
-        assert once.result(60) == pid
+        assert len(set(hazards.app.results([first, *once], 90))) == 3
 
 
 @both_pools
-def test_an_isolated_task_never_meets_the_leftovers_of_another(site: Site, pool: str) -> None:
+def test_a_success_leaves_its_background_work_running(site: Site, pool: str) -> None:
     with site.worker(pool, 1):
-        leave = hazards.leave.using(on_lost="fail")
-        pids = [leave.submit(what).result(60) for what in ("", "thread", "timer", "coroutine", "")]
-    assert (pids[0], len(set(pids))) == (pids[1], 4)
+        pids = {hazards.leave.submit(what).result(60) for what in ("", "thread", "timer", "coroutine", "")}
+    assert len(pids) == 1
 
 
 @both_pools

@@ -1,6 +1,7 @@
 // Handlers that damage their process in every call. `hazards.py` defines the same tasks.
 
 import { Buffer } from "node:buffer";
+import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import process from "node:process";
 import { setTimeout } from "node:timers";
@@ -41,6 +42,10 @@ export async function raise_unawaited(afterMs, returnMs) {
   record("start");
   sleep(afterMs).then(explode);
   await sleep(returnMs);
+}
+
+export function abandon_subprocess() {
+  throw new Error(String(spawn("sleep", ["600"]).pid));
 }
 
 /** Does no damage, and runs until the test creates a file. */

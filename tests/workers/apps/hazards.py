@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import threading
 import time
 from collections.abc import Callable
@@ -45,6 +46,10 @@ async def raise_unawaited(after_ms: int, return_ms: int) -> None:
     await asyncio.sleep(return_ms / 1000)
 
 
+def abandon_subprocess() -> None:
+    raise RuntimeError(subprocess.Popen(["sleep", "600"]).pid)
+
+
 def bystander() -> list[int]:
     """Does no damage, and runs until the test creates a file."""
     record("start")
@@ -54,3 +59,4 @@ def bystander() -> list[int]:
 
 
 HANDLERS: list[Callable[..., Any]] = [die, hang, leak, raise_in_timer, raise_unawaited, bystander]
+HANDLERS += [abandon_subprocess]

@@ -102,6 +102,24 @@ def unrepeatable_task_never_shares_a_process(site: Site) -> None:
 
 
 @worker_case
+def unrepeatable_task_gets_an_unused_process(site: Site) -> None:
+    site.worker("--concurrency", "1")
+    tasks = []
+    for on_lost in ("requeue", "fail", "fail"):
+        tasks.append(site.own.submit("leak", 0, on_lost=on_lost))
+        site.own.result(tasks[-1])
+    assert len({site.project.started(task).pid for task in tasks}) == 3
+
+
+@worker_case
+def failed_attempt_takes_its_subprocess_along(site: Site) -> None:
+    site.worker()
+    error = failure(site.own, site.own.submit("abandon_subprocess", lock=site.app))
+    # SIGKILL is delivered asynchronously.
+    poll("the subprocess to exit", lambda: not is_running(int(error.message)))
+
+
+@worker_case
 def processes_are_recycled_by_task_count_and_memory(site: Site) -> None:
     limits = ("--max-tasks-per-process", "3", "--max-memory-per-process", f"{MEMORY_MIB_MAX}MiB")
     site.worker("--concurrency", "1", *limits)

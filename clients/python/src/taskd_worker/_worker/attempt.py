@@ -50,7 +50,7 @@ class Attempt:
     def deadline(self) -> float:
         if self.outcome:
             return min(self.kill_at, self.signal_at)
-        return min(self.run_deadline, self.progress_deadline)
+        return min(self.run_deadline, self.progress_deadline, self.kill_at)
 
     def stopped(self) -> End:
         """Returns the end of an attempt that was asked to stop."""

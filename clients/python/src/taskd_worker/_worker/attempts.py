@@ -21,6 +21,9 @@ from .session import Session
 # a blocking call.
 _SIGNAL_SECONDS = 0.2
 
+# The time that the neighbors of a lingering attempt have to finish. One of them may be waiting for its task.
+_DRAIN_SECONDS = 300.0
+
 
 class Attempts:
     """The attempts that are running in handler processes."""
@@ -96,9 +99,17 @@ class Attempts:
                 attempt.stack, attempt.signal_at = value, math.inf
             case "returned":
                 attempt.returned = channel.decode_end(value)
+            case "complete" if not attempt.outcome:
+                # A timeout must not fail an attempt for work that is allowed to outlive it.
+                attempt.is_complete = True
+                attempt.run_deadline += value
+                attempt.progress_deadline += value
+                attempt.progress_timeout += value
             case "lingering":
                 log.warning("%s failed and left %s running: replacing its process", attempt, value)
                 attempt.ends_on_exit, attempt.is_complete = True, not attempt.outcome
+                attempt.kill_at = min(attempt.kill_at, clock() + _DRAIN_SECONDS)
+                self._next_check = min(self._next_check, attempt.deadline())
                 self._pool.retire(attempt.process)
                 self._exit_if_drained(attempt.process)
 
@@ -110,7 +121,7 @@ class Attempts:
             self._record(f"the handler process {cause}", attempts, process.dump)
         for attempt in attempts:
             end = kill if process.exiting else attempt.crashed(cause)
-            if attempt.outcome or attempt.ends_on_exit:
+            if attempt.outcome or attempt.is_complete:
                 end = {**self._stopped(attempt), "isolate": end.get("isolate", False)}
             if end.get("isolate"):
                 self._placement.suspect(attempt.key[0])
@@ -168,9 +179,8 @@ class Attempts:
 
     def _on_end(self, attempt: Attempt, members: bytes) -> None:
         process = attempt.process
-        if attempt.outcome or (self._pool.forks and process.tainted):
+        if attempt.outcome:
             attempt.returned, attempt.signal_at = channel.decode_end(members), math.inf
-            attempt.is_complete |= not attempt.outcome
             if self._pool.forks and not process.is_dead:
                 # An interruption may leave any library in an inconsistent state, such as a connection with an
                 # unread response. The attempt ends with its process, which also stops all of its threads.

@@ -13,10 +13,12 @@
 |                 | `log, key, line`                    | A captured log record                             |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |
+|                 | `complete, key, seconds`            | The result is final, and the wait has this limit  |
 |                 | `lingering, key, name`              | A failed attempt needs its process to exit        |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
-|                 | `tainted, reason`                   | Run no more isolated attempts in this process     |
+|                 | `tainted`                           | A finished attempt may have left code running     |
+|                 | `spent`                             | An extra process has no background work left      |
 """
 
 import json

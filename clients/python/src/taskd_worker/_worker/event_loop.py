@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .._log import logger
-from .offloading import wrap
-from .origin import is_application, requester
+from .offloading import LoopExecutor, wrap
+from .origin import is_application, is_service, requester
 from .work import Hold, current, weak_probe
 
 _OFFLOAD_THREADS_MIN = 32
@@ -18,7 +17,7 @@ _OFFLOAD_THREADS_MIN = 32
 
 def create(concurrency: int) -> asyncio.AbstractEventLoop:
     loop = asyncio.new_event_loop()
-    loop.set_default_executor(ThreadPoolExecutor(max(concurrency, _OFFLOAD_THREADS_MIN), "taskd-offload"))
+    loop.set_default_executor(LoopExecutor(max(concurrency, _OFFLOAD_THREADS_MIN), "taskd-offload"))
     wrap(loop, "create_task", _create_task)
     wrap(loop, "call_later", _create_timer)
     wrap(loop, "call_at", _create_timer)
@@ -37,9 +36,9 @@ def _create_task(create: Callable[..., Any], /, coro: Any, **options: Any) -> An
     task = create(coro, **options)
     if work := current():
         frame = getattr(coro, "cr_frame", None)
-        if (frame and is_application(frame.f_globals)) or is_application(requester()):
+        if (frame and not is_service(frame.f_globals)) or not is_service(requester()):
             name = f"the coroutine {frame.f_code.co_name}" if frame else "a coroutine"
-            work.add(weak_probe(task, lambda task: not task.done()), Hold.LEFTOVER, name)
+            work.add(weak_probe(task, lambda task: not task.done()), Hold.IF_FAILED, name)
     return task
 
 
@@ -57,5 +56,5 @@ def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> 
             has_fired = True
 
     timer = create(when, fire, **options)
-    work.add(lambda: not has_fired and not timer.cancelled(), Hold.LEFTOVER, "a timer")
+    work.add(lambda: not has_fired and not timer.cancelled(), Hold.IF_FAILED, "a timer")
     return timer

@@ -23,17 +23,20 @@ from .._app import App
 from .._context import Context
 from .._execution import End
 from .._log import logger
-from . import capture, channel, scopes
+from . import capture, channel, scopes, subprocesses
 from .channel import Key, Message
 from .work import Hold, Work, owner
 
 # Work that runs for this long after its handler has returned may be a permanent service.
 _LONG_WAIT_SECONDS = 30.0
 
+# The time that work has to finish, before it is either left running or stopped.
+_GRACE_SECONDS = 5.0
+
 _HINT = "start permanent background work in @app.on_startup"
 
 _POLL_SECONDS_MIN = 0.001
-POLL_SECONDS_MAX = 0.05
+_POLL_SECONDS_MAX = 0.05
 
 
 class Executor(ABC):
@@ -46,6 +49,8 @@ class Executor(ABC):
         self._socket = sock
         self._decoder = channel.Decoder()
         self._pid = os.getpid()
+        self._initial_members: set[int] = set()
+        self._is_tainted = False
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def prepare(self) -> None:
@@ -55,6 +60,10 @@ class Executor(ABC):
         scopes.separate_flask_contexts(self._app)
         if self._app._capture_logs:
             capture.install(self._send)
+        # The guard, and helpers that the application has started, belong to no attempt.
+        self._initial_members = set(subprocesses.members() or ())
+        for pid in self._initial_members:
+            subprocesses.assign(pid, None)
 
     @abstractmethod
     def serve(self) -> None:
@@ -70,6 +79,9 @@ class Executor(ABC):
     @abstractmethod
     def _await(self, awaitable: Awaitable[object]) -> None:
         """Waits on the main thread until the event loop has completed `awaitable`."""
+
+    def _sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
 
     def _call_hook(self, hook: Callable[[], object]) -> None:
         if inspect.isawaitable(result := hook()):
@@ -101,34 +113,52 @@ class Executor(ABC):
         if os.getpid() == self._pid:
             self.sender.send(*message)
 
-    def _on_return(self, work: Work) -> Hold:
-        """Records that the handler has returned, and returns the hold of its unfinished work."""
+    def _must_wait(self, work: Work, end: End) -> bool:
+        """Returns true if an attempt whose handler has returned cannot end immediately."""
         if os.getpid() != self._pid:
             # A process that the handler forked has returned from the handler.
             os._exit(0)
-        work.has_returned = True
-        return work.hold()
+        if not _needs_full_stop(work, end):
+            return work.hold() >= Hold.BRIEFLY
+        return bool(work.hold()) or work.has_spawned
 
-    def _wait_for_threads(self, work: Work, end: End, sleep: Callable[[float], object]) -> None:
-        """Waits for offloaded work. As for the handler itself, the supervisor enforces the timeouts."""
+    def _wait_for_work(self, work: Work, end: End) -> None:
+        """Waits until the attempt can end, is stopped, or is lingering, which needs the process to exit."""
+        context = work.context
         self._send("returned", work.key, channel.encode_end(end))
-        warn_at, pause = time.monotonic() + _LONG_WAIT_SECONDS, _POLL_SECONDS_MIN
-        while work.hold() is Hold.ALWAYS:
-            if time.monotonic() >= warn_at:
-                warn_at, name = math.inf, work.strongest()[1]
-                logger().warning("%s %s.%d is waiting for %s: %s", work.context.kind, *work.key, name, _HINT)
-            sleep(pause)
-            pause = min(2 * pause, POLL_SECONDS_MAX)
+        # As for the handler itself, the supervisor enforces the timeouts.
+        if not self._wait_while(lambda: work.hold() is Hold.ALWAYS, _LONG_WAIT_SECONDS):
+            logger().warning("%s %s.%d is waiting for a job: %s", context.kind, *work.key, _HINT)
+            self._wait_while(lambda: work.hold() is Hold.ALWAYS)
+        if not _needs_full_stop(work, end):
+            seconds = _LONG_WAIT_SECONDS if work.is_locked else _GRACE_SECONDS
+            self._send("complete", work.key, seconds)
+            if not self._wait_while(lambda: not context.cancelled and work.hold() >= Hold.BRIEFLY, seconds):
+                logger().warning(
+                    "%s %s.%d left %s running: %s", context.kind, *work.key, work.leftover(), _HINT
+                )
+        elif not self._wait_while(lambda: not context.cancelled and work.leftover(), _GRACE_SECONDS):
+            work.is_lingering = True
+            self._send("lingering", work.key, work.leftover())
+
+    def _wait_while(self, condition: Callable[[], object], seconds: float = math.inf) -> bool:
+        """Returns false if the condition is still true after `seconds`."""
+        deadline, pause = time.monotonic() + seconds, _POLL_SECONDS_MIN
+        while condition():
+            if time.monotonic() >= deadline:
+                return False
+            self._sleep(pause)
+            pause = min(2 * pause, _POLL_SECONDS_MAX)
+        return True
 
     def _end(self, work: Work, end: End) -> list[Message]:
         """Removes an attempt, and returns the messages that report its end."""
         work.has_ended = True
         del self.running[work.key]
         messages: list[Message] = []
-        if work.hold() >= (Hold.LEFTOVER if end["outcome"] == "succeeded" else Hold.IF_FAILED):
-            messages.append(("tainted", f"{work.context.kind} left {work.strongest()[1]} running: {_HINT}"))
-        elif _has_alarm():
-            messages.append(("tainted", f"{work.context.kind} left an alarm pending"))
+        if not self._is_tainted and (work.hold() or work.has_spawned or _has_alarm()):
+            self._is_tainted = True
+            messages.append(("tainted",))
         if self._memory_max and (used := _resident_bytes()) > self._memory_max:
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
         return [*messages, ("end", work.key, channel.encode_end(end))]
@@ -144,6 +174,13 @@ def format_stack(frame: FrameType | None) -> str:
         return ""
     lines = traceback.StackSummary.extract(reversed(frames)).format()
     return _execution._shortened("Traceback (most recent call last):\n" + "".join(lines))
+
+
+def _needs_full_stop(work: Work, end: End) -> bool:
+    """Returns true if the attempt did not succeed, and a retry or the next holder of a lock can follow it."""
+    if end["outcome"] == "failed" and not end.get("snoozed"):
+        return work.is_locked or (work.context.retries_left > 0 and not end["permanent"])
+    return bool(end["outcome"] != "succeeded")
 
 
 def _has_alarm() -> bool:

@@ -1,4 +1,4 @@
-"""Tracks the work that an attempt hands to other threads.
+"""Tracks the work that an attempt hands to other threads and processes.
 
 Python cannot stop a thread, and cancelling the `await` of a job does not stop the job. If the attempt ended
 first, the job would overlap with the next holder of its locks. Executors have no common interface for
@@ -10,34 +10,28 @@ from __future__ import annotations
 import contextvars
 import functools
 import itertools
+import logging
+import os
 import queue
 import subprocess
 import sys
 import threading
-import time
-import weakref
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from multiprocessing.process import BaseProcess
 from typing import Any
 
-from . import scopes, stacks, subprocesses
-from .origin import is_application, requester
+from . import scopes, subprocesses
+from .origin import is_application, is_service, requester
 from .work import Hold, Work, current, owner, thread_owners, weak_probe
-
-# The threads that these packages start run no code of an attempt, apart from jobs that are tracked here.
-_SERVICES = frozenset(
-    {"anyio", "asyncio", "concurrent", "logging", "multiprocessing", "taskd_worker"}
-    | {"ddtrace", "opentelemetry", "psycopg_pool", "pymongo", "sentry_sdk", "tqdm"}
-)
 
 # These modules wrap `Thread.start`, so their caller is the one that starts the thread.
 _WRAPPERS = ("sentry_sdk.integrations.threading", "opentelemetry.instrumentation.threading")
 
-# The time that a new thread or job has to reach its work, before it can be classified as a service.
-_STARTUP_SECONDS = 1.0
 
-# The application's threads that have taken an item from a queue, and have not requested the next one.
-_consuming: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+class LoopExecutor(ThreadPoolExecutor):
+    """The event loop's default executor, whose jobs are awaited even without a lock."""
 
 
 class _Inherited(int):
@@ -54,7 +48,15 @@ def install() -> None:
     wrap(Future, "__init__", _create_future)
     wrap(queue.Queue, "get", _get)
     wrap(queue.Queue, "put", _put)
-    wrap(subprocess.Popen, "__init__", _start_subprocess)
+    for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue):
+        wrap(kind, "_get", _take)
+    wrap(subprocess.Popen, "__init__", _start_process)
+    wrap(BaseProcess, "start", _start_process)
+    for name in ("system", "posix_spawn", "posix_spawnp"):
+        wrap(os, name, _spawn)
+        # `pickle` looks up a function in its module, as for `pool.map(os.system, commands)`.
+        getattr(os, name).__module__ = "os"
+    os.register_at_fork(before=_note_spawn)
 
 
 def wrap(target: object, name: str, wrapper: Callable[..., Any]) -> None:
@@ -77,27 +79,18 @@ def _start_thread(start: Callable[..., None], thread: threading.Thread) -> None:
         _track_multiprocessing()
     elif module.startswith("anyio.") and isinstance(jobs := getattr(thread, "queue", None), queue.Queue):
         _track_anyio(thread, jobs)
-    work = None if module.partition(".")[0] in _SERVICES else current()
-    if is_own := is_application(caller.f_globals) and not _has_library_class(thread):
-        thread_owners[thread] = work
-    start(thread)
-    if not work:
+    if is_service(caller.f_globals) or any(
+        frame.f_globals is vars(logging) for frame, _ in traceback.walk_stack(caller)
+    ):
+        start(thread)
         return
-    name, settled_at = f"the thread {thread.name!r}", time.monotonic() + _STARTUP_SECONDS
-
-    def hold_while(condition: Callable[[], bool], hold: Hold) -> None:
-        work.add(lambda: thread.is_alive() and (not work.has_returned or condition()), hold, name)
-
-    def is_service() -> bool:
-        if stacks.is_idle(thread):
-            return True
-        return time.monotonic() >= settled_at and thread not in _consuming and stacks.is_endless(thread)
-
-    work.add(thread.is_alive, Hold.LEFTOVER if is_own else Hold.IF_STOPPED, name)
-    if not is_own:
-        hold_while(lambda: stacks.runs_application(thread), Hold.LEFTOVER)
-    elif not thread.daemon or thread.daemon is INHERITED_DAEMON:
-        hold_while(lambda: not is_service(), Hold.ALWAYS)
+    work = thread_owners[thread] = current()
+    start(thread)
+    if work:
+        is_own = is_application(caller.f_globals) and not _has_library_class(thread)
+        is_daemon = thread.daemon and thread.daemon is not INHERITED_DAEMON
+        hold = Hold.BRIEFLY if is_own and not is_daemon else Hold.IF_FAILED
+        work.add(weak_probe(thread, threading.Thread.is_alive), hold, f"the thread {thread.name!r}")
 
 
 def _has_library_class(thread: threading.Thread) -> bool:
@@ -105,89 +98,93 @@ def _has_library_class(thread: threading.Thread) -> bool:
     return module is not threading and not is_application(vars(module))
 
 
-def _start_subprocess(start: Callable[..., None], process: Any, /, *args: Any, **kwargs: Any) -> None:
-    start(process, *args, **kwargs)
-    if (work := current()) and is_application(sys._getframe(2).f_globals):
-        pid = process.pid
-        work.add(lambda: subprocesses.is_member(pid), Hold.IF_FAILED, "a subprocess")
+def _note_spawn() -> None:
+    """Listing the process group is slow, so it is limited to attempts that have started a process."""
+    if work := current():
+        work.has_spawned = True
 
 
-class _Consumers(set[threading.Thread]):
-    """The application's threads that read from a queue. They may form an executor without futures."""
+def _spawn(spawn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    _note_spawn()
+    return spawn(*args, **kwargs)
 
-    put_at = drained_at = 0.0
+
+def _start_process(start: Callable[..., None], process: Any, /, *args: Any, **kwargs: Any) -> None:
+    _spawn(start, process, *args, **kwargs)
+    is_pool_worker = isinstance(process, BaseProcess) and is_service(sys._getframe(2).f_globals)
+    work = None if is_pool_worker else current()
+    subprocesses.assign(process.pid, work.key if work else None)
+
+
+class _Consumers:
+    """The background threads that read from a queue. They may form an executor without futures."""
+
+    def __init__(self, jobs: queue.Queue[Any]) -> None:
+        self._has_backlog = weak_probe(jobs, queue.Queue.qsize)
+        self.is_busy: dict[threading.Thread, bool] = {}
+        """True for a thread that has taken an item, and has not requested the next one."""
+        self.include_handlers = False
+        """True if handlers read from the queue, which then contains results or connections, not jobs."""
 
     def have_items(self) -> bool:
-        return self.drained_at <= self.put_at and self.are_busy()
+        # A thread is marked as busy before its item leaves the queue, so this order misses no item.
+        has_backlog = self._has_backlog()
+        return any((has_backlog or busy) and each.is_alive() for each, busy in self.is_busy.copy().items())
 
-    def are_busy(self, apart_from: threading.Thread | None = None) -> bool:
-        return any(t is not apart_from and t.is_alive() and not stacks.is_idle(t) for t in self.copy())
+
+def _consumers(jobs: queue.Queue[Any]) -> _Consumers:
+    attributes: dict[str, _Consumers] = vars(jobs)
+    return attributes.get("_taskd_consumers") or attributes.setdefault("_taskd_consumers", _Consumers(jobs))
 
 
 def _get(get: Callable[..., Any], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> Any:
-    if (thread := threading.current_thread()) not in thread_owners:
-        return get(jobs, *args, **kwargs)
-    consumers = vars(jobs).setdefault("_taskd_consumers", _Consumers())
-    if thread not in consumers:
-        consumers.difference_update([other for other in consumers.copy() if not other.is_alive()])
-        consumers.add(thread)
-    _consuming.discard(thread)
-    now = time.monotonic()
-    try:
-        item = get(jobs, *args, **kwargs)
-    except queue.Empty:
-        # A consumer that polls is never seen waiting for the queue.
-        if not consumers.are_busy(apart_from=thread):
-            consumers.drained_at = now
-        raise
-    _consuming.add(thread)
-    return item
+    if (thread := threading.current_thread()) in thread_owners:
+        is_busy = _consumers(jobs).is_busy
+        if thread not in is_busy:
+            for exited in [other for other in is_busy.copy() if not other.is_alive()]:
+                is_busy.pop(exited, None)
+        is_busy[thread] = False
+    elif owner.get():
+        _consumers(jobs).include_handlers = True
+    return get(jobs, *args, **kwargs)
+
+
+def _take(take: Callable[..., Any], jobs: queue.Queue[Any]) -> Any:
+    if (thread := threading.current_thread()) in thread_owners:
+        _consumers(jobs).is_busy[thread] = True
+    return take(jobs)
 
 
 def _put(put: Callable[..., None], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> None:
     put(jobs, *args, **kwargs)
-    if (consumers := getattr(jobs, "_taskd_consumers", None)) and (work := current()):
-        consumers.put_at = time.monotonic()
+    if (work := current()) and not (consumers := _consumers(jobs)).include_handlers:
         work.add(consumers.have_items, Hold.IF_FAILED, "the consumer of a queue")
-
-
-class _Job:
-    """A function that a `ThreadPoolExecutor` runs for an attempt."""
-
-    def __init__(self, work: Work) -> None:
-        self._work = work
-        self._start: tuple[threading.Thread, float] | None = None
-
-    def run(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        scopes.enter_executor_thread(self._work)
-        self._start = (threading.current_thread(), time.monotonic())
-        return _run_for(self._work, function, *args, **kwargs)
-
-    def may_run_application(self) -> bool:
-        if not self._start or not self._work.has_returned:
-            return True
-        thread, started_at = self._start
-        return time.monotonic() < started_at + _STARTUP_SECONDS or stacks.runs_application(thread)
 
 
 def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *args: Any, **kwargs: Any) -> Any:
     if not (work := current()):
         return _run_for(None, submit, executor, function, *args, **kwargs)
-    job = _Job(work)
+    is_own = is_application(requester()) or is_application(getattr(function, "__globals__", globals()))
     # An `InterpreterPoolExecutor` pickles its function.
     if type(executor).__module__ != "concurrent.futures.interpreter":
-        function = functools.partial(job.run, function)
+        function = functools.partial(_run_job, work, function)
     # The executor's threads must not inherit the attempt, as they can since Python 3.14.
     future = _run_for(None, submit, executor, function, *args, **kwargs)
-    is_pending, caller = weak_probe(future, _is_pending), requester()
-    # If `to_thread` is the coroutine of an asyncio task, its caller is the worker's event loop.
-    if is_application(caller) or str(caller.get("__package__")).startswith("taskd_worker"):
+    is_pending = weak_probe(future, _is_pending)
+    if isinstance(executor, LoopExecutor):
         work.add(is_pending, Hold.ALWAYS)
+    # If `sync_to_async` is the coroutine of an asyncio task, its caller is the worker's event loop.
+    elif is_own or str(requester().get("__package__")).startswith("taskd_worker"):
+        work.add_job(is_pending)
     else:
         # A library can run a permanent service as a job.
-        work.add(is_pending, Hold.IF_FAILED)
-        work.add(lambda: is_pending() and job.may_run_application(), Hold.ALWAYS)
+        work.add(is_pending, Hold.BRIEFLY)
     return future
+
+
+def _run_job(work: Work, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    scopes.enter_executor_thread(work)
+    return _run_for(work, function, *args, **kwargs)
 
 
 def _run_for(work: Work | None, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -202,8 +199,10 @@ def _create_future(create: Callable[..., None], future: Future[Any]) -> None:
     """Covers all other executors that return futures. A future can also represent an endless stream."""
     create(future)
     if work := current():
-        is_job = sys._getframe(2).f_code.co_name == "submit"
-        work.add(weak_probe(future, _is_pending), Hold.ALWAYS if is_job else Hold.IF_STOPPED)
+        if sys._getframe(2).f_code.co_name == "submit":
+            work.add_job(weak_probe(future, _is_pending))
+        else:
+            work.add(weak_probe(future, _is_pending), Hold.IF_FAILED)
 
 
 def _is_pending(future: Future[Any]) -> bool:
@@ -218,7 +217,7 @@ def _track_anyio(thread: threading.Thread, jobs: queue.Queue[Any]) -> None:
         original(job, *args, **kwargs)
         number = next(numbers)
         if job is not None and (work := current()):
-            work.add(lambda: finished <= number and thread.is_alive(), Hold.ALWAYS)
+            work.add_job(lambda: finished <= number and thread.is_alive())
 
     def get(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         match job := original(*args, **kwargs):
@@ -243,7 +242,7 @@ def _track_multiprocessing() -> None:
         if work := current():
             job, unfinished, workers = result._job, pool._cache, pool._pool
             # A terminated pool never completes its results, but its threads finish their current jobs.
-            work.add(lambda: job in unfinished and any(each.is_alive() for each in workers[:]), Hold.ALWAYS)
+            work.add_job(lambda: job in unfinished and any(each.is_alive() for each in workers[:]))
 
     module = sys.modules["multiprocessing.pool"]
     wrap(module.ApplyResult, "__init__", create_result)

@@ -1,4 +1,4 @@
-"""Distinguishes the application's code from libraries, whose background threads and timers are routine."""
+"""Distinguishes the application's code from libraries, whose permanent threads and timers are routine."""
 
 import os
 import sys
@@ -9,6 +9,13 @@ _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
 # These packages pass on work that their caller has requested.
 _INTERMEDIARIES = frozenset({"asgiref", "asyncio", "concurrent", "ddtrace", "opentelemetry", "sentry_sdk"})
+
+# The threads, coroutines and processes of these packages run no work of an attempt, apart from tracked jobs.
+# An omission costs the replacement of a process after a failure, but never causes an overlap.
+_SERVICES = frozenset(
+    {"anyio", "asyncio", "concurrent", "logging", "multiprocessing", "taskd_worker"}
+    | {"ddtrace", "opentelemetry", "psycopg_pool", "pymongo", "sentry_sdk", "tqdm"}
+)
 
 # The top-level packages that define the app or its tasks. They can be installed like libraries.
 packages: set[str] = set()
@@ -21,6 +28,10 @@ def is_application(namespace: Mapping[str, Any]) -> bool:
         path.startswith(_STANDARD_LIBRARY) or "/site-packages/" in path or "/dist-packages/" in path
     )
     return package != "taskd_worker" and (package in packages or not is_installed)
+
+
+def is_service(namespace: Mapping[str, Any]) -> bool:
+    return str(namespace.get("__name__")).partition(".")[0] in _SERVICES
 
 
 def requester() -> Mapping[str, Any]:

@@ -86,6 +86,6 @@ class Placement:
         if isolated:
             others = [k for k in isolated if k[1] == 1 or self.waiting[k].start["kind"] in self.at_most_once]
             limit = _EXTRAS_MAX if others else _EXTRAS_FOR_SUSPECTS_MAX
-            for key in isolated[self._pool.provide_extras(len(isolated), limit, now) :]:
+            for key in isolated[self._pool.provide_fresh(len(isolated), limit, now) :]:
                 if now >= self.waiting[key].received_at + _BUSY_SECONDS:
                     self.decline(key, "the task needs its own process, and the worker has none available")

@@ -26,8 +26,10 @@ _FORK_SECONDS = 10.0
 _EXTRA_LOAD_SECONDS = 600.0
 _EXTRA_IDLE_SECONDS = 30.0
 
-# Bounds the pending forks and the extra processes that are loading. A burst of short tasks then reuses the
-# first extra processes.
+# The time for which an extra process remains for the background work of its attempt, unless room is needed.
+_EXTRA_BACKGROUND_SECONDS = 600.0
+
+# Bounds the pending forks and the extra processes that are loading.
 _STARTING_MAX = 4
 
 # Bounds the incidents that are waiting for a process to report them.
@@ -56,7 +58,7 @@ class Pool:
         self.lacks_extras = False
         """True if extra processes cannot load the app, for example because it binds a port.
 
-        An isolated attempt then waits for a regular process to become idle, and has it to itself.
+        An isolated attempt then waits for a regular process to become idle, and runs in its replacement.
         """
         self._selector = selector
         self._size = size
@@ -81,9 +83,11 @@ class Pool:
         for process in self.processes:
             if not process.ready or len(process.attempts) >= process.capacity:
                 continue
-            if isolate and self.lacks_extras and not process.attempts and not process.tainted:
-                return process
-            if (process.capacity > 1 or process.tainted) if isolate else process.role is Role.EXTRA:
+            if isolate:
+                # No inspection can prove that an earlier attempt has left nothing behind.
+                if process.served or (process.capacity > 1 and not self.lacks_extras):
+                    continue
+            elif process.role is Role.EXTRA:
                 continue
             if not process.attempts:
                 return process
@@ -109,7 +113,7 @@ class Pool:
         if process.retired:
             self.retire(process)
         elif process.role is Role.EXTRA:
-            process.deadline = clock() + _EXTRA_IDLE_SECONDS
+            process.deadline = clock() + _EXTRA_BACKGROUND_SECONDS
         else:
             process.capacity = self._config["concurrency"]
 
@@ -120,14 +124,13 @@ class Pool:
         if not process.attempts:
             process.request_exit(self.exit_seconds)
 
-    def provide_extras(self, wanted: int, limit: int, now: float) -> int:
+    def provide_fresh(self, wanted: int, limit: int, now: float) -> int:
         """Starts processes for `wanted` isolated attempts, and returns how many of them can expect one."""
-        if not self.is_shared and not any(process.tainted for process in self.processes):
+        if self.forks:
+            self._replace_idle(wanted)
             return wanted
         if self.lacks_extras:
-            for process in self.processes:
-                if process.tainted and process.ready and not process.attempts:
-                    self.retire(process)
+            self._replace_idle(wanted)
             # An extra process would compete with the replacement for whatever only one process can have.
             if not any(process.ready for process in self.processes):
                 for process in self.processes:
@@ -191,6 +194,13 @@ class Pool:
             else:
                 self._retire_idle_extra()
 
+    def _replace_idle(self, wanted: int) -> None:
+        """Retires idle regular processes, until `wanted` replacements are expected."""
+        active = [p for p in self.processes if p.role is Role.REGULAR and (p.ready or p.attempts)]
+        missing = max(wanted - max(self._size - len(active), 0), 0)
+        for process in [p for p in active if p.served and not p.attempts][:missing]:
+            self.retire(process)
+
     def _has_room(self) -> bool:
         return len(self.processes) < self._size + self._slots
 
@@ -207,7 +217,7 @@ class Pool:
             return
         config = {**self._config, "incidents": list(self.incidents) if parent else []}
         if role is Role.EXTRA:
-            config["concurrency"] = 1
+            config.update(concurrency=1, is_extra=True)
         try:
             process = Process(role, config, parent, self._selector, self._on_message)
         except OSError as error:
@@ -247,10 +257,10 @@ class Pool:
                 if not process.retired:
                     log.info("replacing handler process %d because %s", process.pid, reason)
                     self.retire(process)
-            case ("tainted", reason):
+            case ("tainted",):
                 process.tainted = True
-                if self.forks:
-                    log.warning("replacing handler process %d because %s", process.pid, reason)
+            case ("spent",):
+                self.retire(process)
             case ("error", text):
                 process.error = text
                 if process.role is Role.EXTRA and not self.lacks_extras:

@@ -30,7 +30,7 @@ class Role(enum.Enum):
     REGULAR = enum.auto()
     """One of the configured number of handler processes."""
     EXTRA = enum.auto()
-    """A handler process of the thread pool that is started on demand for isolated attempts."""
+    """A handler process of the thread pool that is started on demand for one isolated attempt."""
     PARENT = enum.auto()
     """The process that imports the application and forks the process pool."""
 
@@ -65,7 +65,7 @@ class Process:
         self.outdated = False
         """True if the process accepts work only until its replacement is ready."""
         self.tainted = False
-        """True if a finished attempt has left code running."""
+        """True if a finished attempt may have left code running."""
         self.exiting = False
         """True if the supervisor has requested the exit."""
         self.killed = False

@@ -26,7 +26,7 @@ from .._execution import End
 from . import channel, event_loop
 from .executor import Executor, format_stack
 from .scopes import Variables
-from .work import Hold, Work
+from .work import Work
 
 
 class ProcessExecutor(Executor):
@@ -56,9 +56,10 @@ class ProcessExecutor(Executor):
                 end = variables.for_attempt().run(self._run_interruptibly, work)
                 # An alarm that the handler has not cancelled would hit the next task.
                 signal.alarm(0)
-                if self._on_return(work) is Hold.ALWAYS:
-                    self._wait_for_threads(work, end, self._sleep)
-                self.sender.post(self._end(work, end))
+                if self._must_wait(work, end):
+                    self._wait_for_work(work, end)
+                if not work.is_lingering:
+                    self.sender.post(self._end(work, end))
 
     def _await(self, awaitable: Awaitable[object]) -> None:
         self._event_loop().run_until_complete(awaitable)

@@ -7,7 +7,6 @@ import os
 import socket
 import sys
 import threading
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -19,22 +18,19 @@ from .._execution import End
 from .._log import logger
 from . import channel, event_loop, incidents, subprocesses
 from .channel import Key
-from .executor import POLL_SECONDS_MAX, Executor, format_stack
+from .executor import Executor, format_stack
 from .offloading import INHERITED_DAEMON
 from .scopes import Variables
-from .work import Hold, Work
+from .work import Work
 from .work_queue import WorkQueue
 
 Ended = tuple[Work, End]
-
-# The time that the background work of a failed attempt has to finish, before its process is replaced.
-_LINGER_SECONDS = 5.0
 
 
 class ThreadExecutor(Executor):
     def __init__(self, app: App, config: dict[str, Any], sock: socket.socket) -> None:
         super().__init__(app, config, sock)
-        self._initial_members: set[int] = set()
+        self._is_extra: bool = config.get("is_extra", False)
         self._queue: WorkQueue[Work] = WorkQueue()
         self._threads: dict[Work, int] = {}
         self._loop_thread = 0
@@ -43,8 +39,6 @@ class ThreadExecutor(Executor):
         self._ended: list[Ended] = []
 
     def serve(self) -> None:
-        # The guard, and helpers that the application has started, belong to no attempt.
-        self._initial_members = subprocesses.members() or set()
         if not all(task._is_async for task in self._app._tasks.values()):
             for _ in range(self._concurrency):
                 _start_thread(partial(self._run_queue, Variables()))
@@ -92,28 +86,26 @@ class ThreadExecutor(Executor):
     def _finish(self, attempts: Iterable[Ended]) -> None:
         messages = []
         for work, end in attempts:
-            needed = Hold.ALWAYS if end["outcome"] == "succeeded" else Hold.IF_FAILED
-            if self._on_return(work) >= needed or work.context.cancelled:
+            if self._must_wait(work, end) or work.context.cancelled or self._is_extra:
                 _start_thread(partial(self._finish_later, work, end))
             else:
                 messages += self._end(work, end)
         self.sender.post(messages)
 
     def _finish_later(self, work: Work, end: End) -> None:
-        self._wait_for_threads(work, end, time.sleep)
-        deadline = time.monotonic() + _LINGER_SECONDS
-        while end["outcome"] != "succeeded" and not work.context.cancelled and work.hold() >= Hold.IF_FAILED:
-            if not work.is_lingering and time.monotonic() >= deadline:
-                work.is_lingering = True
-                self._send("lingering", work.key, work.strongest()[1])
-            time.sleep(POLL_SECONDS_MAX)
-        # A stopped attempt also waits for library threads, and for any subprocess that it may have started.
-        # The supervisor kills the process group after the grace period, which ends this wait.
-        while work.context.cancelled and (
-            work.hold() or (members := subprocesses.members()) is None or members - self._initial_members
-        ):
-            time.sleep(POLL_SECONDS_MAX)
+        self._wait_for_work(work, end)
+        # The supervisor ends these waits by killing the process group.
+        self._wait_while(lambda: work.is_lingering and work.leftover())
+        self._wait_while(lambda: work.context.cancelled and (work.hold() or self._has_new_members()))
         self.sender.post(self._end(work, end))
+        if self._is_extra:
+            self._wait_while(work.leftover)
+            self._send("spent")
+
+    def _has_new_members(self) -> bool:
+        """A stopped attempt may also have been using a subprocess that another attempt has started."""
+        members = subprocesses.members()
+        return members is None or not members.keys() <= self._initial_members
 
     def _run_queue(self, variables: Variables) -> None:
         while True:
