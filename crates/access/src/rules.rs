@@ -195,6 +195,12 @@ impl Rules {
         self.denied.iter().any(|entry| entry.matches(caller))
     }
 
+    /// Returns true if an entry other than `user:*` gives `caller` a role or a grant.
+    pub fn names(&self, caller: &Caller) -> bool {
+        let roles = [&self.operator, &self.submitter, &self.reader].into_iter().flatten();
+        roles.chain(self.grants.keys()).any(|entry| *entry != Principal::Everybody && entry.matches(caller))
+    }
+
     /// Returns true if somebody may submit tasks without being an operator.
     pub fn has_submitters(&self) -> bool {
         self.submitter.iter().any(|entry| !self.operator.contains(entry))

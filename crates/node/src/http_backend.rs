@@ -8,11 +8,11 @@ use client::net::Origin;
 use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
-use web::{Backend, Calls, Check, Session};
+use web::{Backend, Calls, Check, Proxied, Session};
 
 use crate::api_server::ApiServer;
 use crate::encryption::Encryption;
-use crate::guard::{Bearer, Gate, Guard, Hop};
+use crate::guard::{Bearer, Gate, Guard, Hop, proxy};
 use crate::metrics::Metrics;
 use crate::outage::OutageProbe;
 
@@ -70,6 +70,11 @@ impl Backend for HttpConnection {
 
     fn certificate_names(&self) -> Vec<String> {
         self.node.encryption.http_names()
+    }
+
+    fn check_proxy(&self, proxied: Proxied, has_token: bool) -> BoxFuture<'_, Result<(), String>> {
+        let gate = &self.node.gate;
+        Box::pin(proxy::check(gate, proxied, has_token, gate.caller(self.opener, self.origin)))
     }
 
     fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {

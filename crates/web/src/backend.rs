@@ -10,6 +10,8 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
+use crate::proxy::Proxied;
+
 /// What the server asks of its node, for one connection.
 pub trait Backend: Send + Sync + 'static {
     /// Answers a health check with a sentence: `Ok` if it passes.
@@ -24,6 +26,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the DNS names in the node's current certificates, in lower case. They may contain wildcards.
     fn certificate_names(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Checks that a request does not obtain the access of a proxy that has forwarded it. The error is a message for the client.
+    fn check_proxy(&self, _proxied: Proxied, _has_token: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Returns the API as the sender of a request may use it: whoever has `token`, otherwise whoever has opened the connection.

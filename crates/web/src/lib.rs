@@ -19,6 +19,7 @@
 //! | `patient` | gives up on clients that do not read |
 //! | `repoll` | keeps a connection that wakes itself on its thread |
 //! | `browser` | refuses what other web sites make a browser send |
+//! | `proxy` | recognizes requests that a reverse proxy has forwarded |
 //! | `visitor` | who sends a request: bearer token, cookie, or the connection's user |
 //! | `problem` | errors as `application/problem+json` |
 //! | `read` | what a request says in its path, query and body |
@@ -43,6 +44,7 @@ mod metrics;
 mod page;
 mod patient;
 mod problem;
+mod proxy;
 mod read;
 mod repoll;
 mod server;
@@ -53,5 +55,6 @@ mod tests;
 mod visitor;
 
 pub use backend::{Answered, Backend, Calls, Check, Intent, Permits, Right, Session};
+pub use proxy::Proxied;
 pub use server::{Limits, Server};
 pub use slots::{Slot, Slots};

@@ -15,6 +15,7 @@ use tarpc::context::Context;
 
 use crate::backend::{Calls, Session};
 use crate::problem::{Answer, Problem};
+use crate::proxy::Proxied;
 use crate::server::Site;
 
 /// Cookie in which a browser keeps its bearer token after a login.
@@ -70,7 +71,10 @@ impl FromRequestParts<()> for Visitor {
         if let Some(known) = parts.extensions.get::<Self>() {
             return Ok(known.clone());
         }
-        let visitor = Self(Site::of(parts)?.backend.enter(token(&parts.headers)).await?);
+        let (backend, token) = (&Site::of(parts)?.backend, token(&parts.headers));
+        let checked = backend.check_proxy(Proxied::of(parts), token.is_some()).await;
+        checked.map_err(|detail| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", detail))?;
+        let visitor = Self(backend.enter(token).await?);
         parts.extensions.insert(visitor.clone());
         Ok(visitor)
     }

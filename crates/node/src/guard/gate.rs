@@ -135,6 +135,15 @@ impl Gate {
         }
     }
 
+    /// Returns true if the rules give the caller access by its name or group.
+    pub(super) fn names(&self, caller: &Caller) -> bool {
+        match &*self.mode() {
+            Mode::Open => false,
+            Mode::Private => self.private.names(caller),
+            Mode::File(_, rules) => rules.names(caller),
+        }
+    }
+
     /// Returns the caller's grants under the present rules.
     pub(crate) fn grants(&self, caller: &Caller) -> Grants {
         match &*self.mode() {

@@ -18,6 +18,7 @@
 //! | `gate` | [`Gate`]: the rules in effect, and the user behind a connection |
 //! | `rights` | the roles and grants that each permission requires |
 //! | `grants` | what `work`, `submit` and `run` grants permit |
+//! | `proxy` | tokens for the clients of a local proxy |
 //! | `denial` | messages for callers whose role is too low |
 //! | `server` | [`Guard`]: checks, calls, records |
 //! | `redact` | what others than its owner see of a task |
@@ -28,6 +29,7 @@ mod directory;
 mod gate;
 mod grants;
 mod metrics;
+pub(crate) mod proxy;
 mod redact;
 mod rights;
 mod server;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::cluster::Host;
@@ -43,8 +44,12 @@ impl Response {
 }
 
 pub(super) fn send(request: &mut Command) -> Result<Response> {
+    send_within(request, PROMPTLY)
+}
+
+pub(super) fn send_within(request: &mut Command, timeout: Duration) -> Result<Response> {
     let output =
-        process::output(request.args(["--write-out", "%{stderr}%{http_code} %header{etag}"]), PROMPTLY)?;
+        process::output(request.args(["--write-out", "%{stderr}%{http_code} %header{etag}"]), timeout)?;
     ensure!(output.status.success(), "{}", output.stderr.trim());
     let (status, etag) = output.stderr.split_once(' ').context("curl printed no status")?;
     Ok(Response { status: status.parse()?, etag: etag.to_owned(), body: output.stdout })

@@ -1,5 +1,6 @@
 //! Runs third-party software against a node: nginx, HAProxy, Prometheus and two generators of API clients.
 
+mod access;
 mod clients;
 mod curl;
 mod etag;
@@ -44,6 +45,8 @@ enum Part {
     Nginx,
     /// Streams and ETags through HAProxy
     Haproxy,
+    /// Tokens, large batches and long waits through both proxies, with the packaged access rules
+    Access,
     /// Reuse of idle connections
     Pool,
     /// Scraping over HTTPS, with the packaged alert rules
@@ -69,7 +72,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
     let mut checks = Vec::new();
     for &part in Part::value_variants() {
         if options.only.is_empty() || options.only.contains(&part) {
-            checks.push((part, part.prepare(workspace, document.clone())?));
+            checks.push((part, part.prepare(workspace, taskd.clone(), document.clone())?));
             interrupt.check()?;
         }
     }
@@ -96,7 +99,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
 
 impl Part {
     /// Installs the part's tools.
-    fn prepare(self, workspace: &Workspace, document: PathBuf) -> Result<Check> {
+    fn prepare(self, workspace: &Workspace, taskd: PathBuf, document: PathBuf) -> Result<Check> {
         Ok(match self {
             Self::Nginx => {
                 let package = Unpacked::ensure(workspace, "nginx")?;
@@ -105,6 +108,11 @@ impl Part {
             Self::Haproxy => {
                 let package = Unpacked::ensure(workspace, "haproxy")?;
                 Box::new(move |site| through(site, Proxy::haproxy(site, &package)?))
+            }
+            Self::Access => {
+                let (nginx, haproxy) =
+                    (Unpacked::ensure(workspace, "nginx")?, Unpacked::ensure(workspace, "haproxy")?);
+                Box::new(move |site| access::check(site, &taskd, &nginx, &haproxy))
             }
             Self::Pool => Box::new(pool::check),
             Self::Prometheus => {

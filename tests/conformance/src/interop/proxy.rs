@@ -1,16 +1,25 @@
-//! nginx and HAProxy in front of the node, with no settings for streams.
+//! nginx and HAProxy in front of the node, configured as in the manual.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::cluster::Host;
 use harness::{Daemon, Interrupt, free_ports};
 use tooling::install::Unpacked;
 
 use super::PROMPTLY;
 use super::site::Site;
+
+const MANUAL: &str = include_str!("../../../../docs/reference/http.md");
+
+/// Returns the manual's code block in `language`, with the port of the site's node.
+fn documented(language: &str, site: &Site) -> Result<String> {
+    let block = MANUAL.split("```").find_map(|block| block.strip_prefix(language));
+    let block = block.with_context(|| format!("the manual has no {language} block"))?;
+    Ok(block.replace(":10680", &format!(":{}", site.port)))
+}
 
 #[derive(Debug)]
 pub(super) struct Proxy {
@@ -24,8 +33,12 @@ pub(super) struct Proxy {
 impl Proxy {
     /// Configures nginx with the `location` from docs/reference/http.md, and with `gzip on` as in Debian's nginx.conf.
     pub(super) fn nginx(site: &Site, package: &Unpacked) -> Result<Self> {
+        Self::nginx_with(site, package, &documented("nginx", site)?)
+    }
+
+    pub(super) fn nginx_with(site: &Site, package: &Unpacked, location: &str) -> Result<Self> {
         let mut proxy = Self { compresses: true, ..Self::new(site, package, "nginx")? };
-        let (port, upstream) = (proxy.port, site.port);
+        let port = proxy.port;
         // The default paths are outside of the run's directory.
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|module| format!("{module}_temp_path nginx-{module};"))
@@ -41,10 +54,7 @@ impl Proxy {
                 gzip on;
                 server {{
                     listen 127.0.0.1:{port};
-                    location / {{
-                        proxy_pass http://127.0.0.1:{upstream};
-                        proxy_set_header Host $http_host;
-                    }}
+                    {location}
                 }}
             }}\n"
         );
@@ -53,19 +63,20 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Configures HAProxy with the timeouts of Debian's haproxy.cfg. By default, it has none.
+    /// Configures HAProxy with the `backend` from docs/reference/http.md, and with the timeouts of Debian's haproxy.cfg.
     pub(super) fn haproxy(site: &Site, package: &Unpacked) -> Result<Self> {
         let mut proxy = Self::new(site, package, "haproxy")?;
-        let (port, upstream) = (proxy.port, site.port);
+        let (port, backend) = (proxy.port, documented("haproxy", site)?);
         let config = format!(
             "defaults
                 mode http
                 timeout connect 5s
                 timeout client 50s
                 timeout server 50s
-            listen taskd
+            frontend clients
                 bind 127.0.0.1:{port}
-                server node 127.0.0.1:{upstream}\n"
+                default_backend taskd
+            {backend}"
         );
         fs::write(site.dir.join("haproxy.cfg"), config)?;
         proxy.command.args(["-db", "-f", "haproxy.cfg"]);

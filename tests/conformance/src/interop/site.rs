@@ -38,6 +38,25 @@ struct Token {
 impl Site {
     /// Starts a node in `dir` and waits until it is the leader.
     pub(super) fn start(taskd: &Path, dir: &Path, interrupt: &Interrupt) -> Result<(Self, Node)> {
+        // Local users have no role, so a client that fails to send its token is rejected.
+        let (site, node) = Self::with_roles(
+            taskd,
+            dir,
+            "operator = ['token:ci']\nreader = ['token:prometheus']",
+            interrupt,
+        )?;
+        let anonymous = curl::send(&mut curl::get(site.port, "/v1/tasks"))?.status;
+        ensure!(matches!(anonymous, 401 | 403), "a request without a token returned {anonymous}");
+        Ok((site, node))
+    }
+
+    /// Starts a node whose access rules consist of `roles` and the tokens `ci` and `prometheus`.
+    pub(super) fn with_roles(
+        taskd: &Path,
+        dir: &Path,
+        roles: &str,
+        interrupt: &Interrupt,
+    ) -> Result<(Self, Node)> {
         let cli = |args: &[&str]| process::run(Host::Child.command(taskd).current_dir(dir).args(args), "");
         cli(&["cert", "ca", "--dir", "ca"])?;
         cli(&["cert", "node", NODE, "--dir", "ca"])?;
@@ -50,10 +69,8 @@ impl Site {
 
         let operator: Token = serde_json::from_str(&cli(&["token", "new", "ci", "-o", "json"])?)?;
         let reader: Token = serde_json::from_str(&cli(&["token", "new", "prometheus", "-o", "json"])?)?;
-        // Local users have no role, so a client that fails to send its token is rejected.
         let rules = format!(
-            "operator = ['token:ci']\nreader = ['token:prometheus']\n\
-             [token.ci]\nsha256 = '{}'\n[token.prometheus]\nsha256 = '{}'\n",
+            "{roles}\n[token.ci]\nsha256 = '{}'\n[token.prometheus]\nsha256 = '{}'\n",
             operator.sha256, reader.sha256
         );
         fs::write(dir.join("access.toml"), rules)?;
@@ -83,8 +100,6 @@ impl Site {
             node.check_alive()?;
             Ok(curl::send(&mut curl::get(port, "/leader")).ok().filter(|response| response.status == 200))
         })?;
-        let anonymous = curl::send(&mut curl::get(port, "/v1/tasks"))?.status;
-        ensure!(matches!(anonymous, 401 | 403), "a request without a token returned {anonymous}");
         Ok((site, node))
     }
 

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::super::support::Cluster;
 use super::*;
+use crate::http::ask_with;
 
 #[tokio::test]
 async fn rules_are_read_again_and_nodes_that_differ_are_named() {
@@ -99,4 +100,24 @@ async fn a_new_node_for_commands_is_private_and_an_old_one_stays_open() {
         "{status}"
     );
     old.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_through_a_proxy_needs_a_token() {
+    let http = free_addresses(1).remove(0);
+    let dir = tempfile::tempdir().unwrap();
+    let mut node =
+        guarded(dir.path(), &free_addresses(1)[0], |config| config.set_quoted("http.listen", &http));
+    node.spawn();
+    healthy(&node).await;
+    for (header, status) in [
+        ("Accept: */*", 200),
+        ("Taskd-Require-Token: 1", 401),
+        ("X-Forwarded-For: 192.0.2.7", 401),
+        ("Connection: close", 401),
+    ] {
+        for (request, status) in [("GET /v1/tasks", status), ("GET /metrics", status), ("GET /livez", 200)] {
+            assert_eq!(ask_with(&http, request, &[header], "").await.status, status, "{request} {header}");
+        }
+    }
 }
