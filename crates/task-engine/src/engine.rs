@@ -12,6 +12,7 @@ mod fences;
 mod heartbeats;
 pub(crate) mod hook_dispatch;
 pub(crate) mod hook_environment;
+mod idempotency;
 pub(crate) mod job_definitions;
 mod kind_pause;
 pub(crate) mod locks;

@@ -29,18 +29,13 @@ impl Engine {
     /// Returns the response to a submission that cannot be accepted or was accepted before. None if a new task has to be
     /// created, or the submission has to be merged into a waiting one.
     fn examine(&self, submission: &Submission) -> Option<Submitted> {
-        if let Some(state) = self.db.state_of(submission.id) {
-            return Some(Submitted::Existing { id: submission.id, state });
+        if let Some(response) = self.repeated(submission) {
+            return Some(response);
         }
         let spec = &submission.spec;
         let reject = |kind, message: String| Some(Submitted::Refused(ApiError::new(kind, message)));
         if spec.idempotency_key.as_deref() == Some("") {
             return reject(ApiErrorKind::Invalid, TaskSpec::EMPTY_KEY.to_owned());
-        }
-        let retention = &self.settings.retention;
-        let known = spec.idempotency_key.as_deref().and_then(|key| self.db.by_key(key, retention));
-        if let Some((id, state)) = known {
-            return Some(Submitted::Existing { id, state });
         }
         if let Err(error) = spec.check() {
             return reject(ApiErrorKind::Invalid, error.to_string());
@@ -224,6 +219,7 @@ impl Engine {
         if let Some(waiting) = self.db.waiting_duplicate(&spec) {
             return self.merge(now, waiting.id(), spec, body);
         }
+        self.reclaim_key(&spec);
         self.create(now, id, spec, body);
         Submitted::Accepted { id }
     }

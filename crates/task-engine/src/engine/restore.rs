@@ -52,7 +52,7 @@ impl Engine {
         }
         let holder =
             spec.idempotency_key.as_deref().and_then(|key| self.db.by_key(key, &self.settings.retention));
-        if holder.is_some_and(|(holder, _)| holder != id) {
+        if holder.is_some_and(|(holder, _)| holder != id && !self.must_yield_key(holder, spec)) {
             return conflict("another task has been submitted with the same idempotency key");
         }
         spec.check().map_err(|error| ApiError::new(ApiErrorKind::Invalid, error.to_string()))?;
@@ -92,6 +92,7 @@ impl Engine {
             task.spec.payload = Vec::new();
         }
         let (id, waits_for) = (task.id(), self.unfinished_dependencies(&task));
+        self.reclaim_key(&task.spec);
         self.db.insert(task.into_retried(waits_for, now.wall_ms));
         self.await_start(now, id);
         Ok(())

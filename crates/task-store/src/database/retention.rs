@@ -5,7 +5,7 @@
 //! still kept or not. Then the key is free for a new task, even while the old one can still be shown.
 
 use coord::log::BodyRef;
-use proto::task::TaskState;
+use proto::task::{TaskSpec, TaskState};
 use proto::{TaskId, millis};
 
 use super::Database;
@@ -23,8 +23,8 @@ impl Database {
         let free_before = self.wall_ms.saturating_sub(millis(retention.idempotency_age));
         let taken = |ended: Option<u64>| ended.is_none_or(|at| at >= free_before);
         let task = self.keys.get(key).and_then(|id| self.tasks.get(id.as_u128()));
-        if let Some(task) = task {
-            return taken(task.finished_ms).then_some((task.id, task.state()));
+        if let Some(task) = task.filter(|task| taken(task.finished_ms)) {
+            return Some((task.id, task.state()));
         }
         let kept = self.kept_keys.get(&key_key(key)).filter(|kept| taken(Some(kept.finished_ms)))?;
         Some((kept.task, kept.state))
@@ -39,6 +39,18 @@ impl Database {
             None => self.key_of(id).map(|kept| (kept.spec, kept.state))?,
         };
         stored?.differs_from(submitted, state)
+    }
+
+    /// Returns true if the task `id` and `spec` have different known owners. A purged task's owner is known while its key is retained.
+    pub fn has_other_owner(&self, id: TaskId, spec: &TaskSpec) -> bool {
+        match self.get(id) {
+            Some(task) => {
+                task.spec.owner.as_ref().zip(spec.owner.as_ref()).is_some_and(|(old, new)| old != new)
+            }
+            None => {
+                self.key_of(id).and_then(|kept| kept.spec).is_some_and(|stored| stored.has_other_owner(spec))
+            }
+        }
     }
 
     /// Returns the state of a task: from its record, or else the final state that remains after its purge. None if the task never
@@ -244,7 +256,6 @@ mod tests {
 
     use proto::ScheduleId;
     use proto::schedule::{Origin, ScheduleName, ScheduleSpec};
-    use proto::task::TaskSpec;
 
     use super::super::tests::{replayed, task};
     use super::*;
@@ -425,6 +436,17 @@ mod tests {
             assert!(db.get(second).is_some());
             assert_eq!(db.by_key("nightly", &rule).map(|(id, _)| id), Some(first));
         }
+    }
+
+    #[test]
+    fn a_task_with_an_expired_key_does_not_hide_its_purged_successor() {
+        let (mut db, rule, second) = (Database::default(), hours(20, 1), TaskId::from_u128(2));
+        keyed(&mut db, 1, "nightly", HOUR_MS);
+        keyed(&mut db, 2, "nightly", 10 * HOUR_MS);
+        db.purge((10 * HOUR_MS, second), &rule, 10 * HOUR_MS);
+        let mut db = replayed(&mut db);
+        db.set_wall(10 * HOUR_MS);
+        assert_eq!(db.by_key("nightly", &rule), Some((second, TaskState::Succeeded)));
     }
 
     #[test]

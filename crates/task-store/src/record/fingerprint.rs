@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::Task;
 
 /// Checksums of a task as it was submitted: of its options, its payload and its owner. They are stored, so the way they are
-/// computed must not change. A collision only suppresses a warning.
+/// computed must not change. A collision only suppresses a warning or a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(u32, u32, u32);
 
@@ -27,6 +27,11 @@ impl Fingerprint {
         let Self(options, inline, owner) = Self::of(&task.spec);
         let separate = task.body.as_ref().map(|body| body.crc()).or(task.deleted_body_crc);
         Self(options, separate.unwrap_or(inline), owner)
+    }
+
+    /// Returns true if this task and `spec` have different known owners.
+    pub(crate) fn has_other_owner(self, spec: &TaskSpec) -> bool {
+        self.2 != EMPTY && spec.owner.as_deref().is_some_and(|owner| digest(owner.as_bytes()) != self.2)
     }
 
     /// Returns whether a submitted task differs from this stored one, or `None` if that is unknown. If the submitted task has an

@@ -1,0 +1,58 @@
+//! Repeated submissions, and idempotency keys that several owners use.
+//!
+//! Owners share a key only for identical tasks. A *scoped* key, which starts with its submitter's name and a colon, is never
+//! answered with another owner's task. Other owners may use such a key until then, because `user:42:welcome` is also an ordinary key.
+
+use proto::TaskId;
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::task::{TaskSpec, TaskState};
+use task_store::Fingerprint;
+
+use super::Engine;
+
+impl Engine {
+    /// Returns the response to a submission whose ID or idempotency key is in use, or `None` if both are available to it.
+    pub(super) fn repeated(&self, Submission { id, spec }: &Submission) -> Option<Submitted> {
+        let (id, state) = match self.db.state_of(*id) {
+            Some(state) => (*id, state),
+            None => self.key_holder(spec).filter(|(holder, _)| !self.must_yield_key(*holder, spec))?,
+        };
+        if spec.idempotency_key.is_some() && self.db.has_other_owner(id, spec) {
+            let mut content = TaskSpec { owner: None, ..spec.clone() };
+            self.limit_tolerance(&mut content);
+            if self.db.differs(id, Fingerprint::of(&content)) == Some(true) {
+                let message = "another owner has used this ID or idempotency key for a different task; nothing was \
+                               queued. Choose a new one";
+                return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Conflict, message)));
+            }
+        }
+        Some(Submitted::Existing { id, state })
+    }
+
+    /// Returns true if the task `holder` occupies a key that is scoped to the owner of `spec`.
+    pub(super) fn must_yield_key(&self, holder: TaskId, spec: &TaskSpec) -> bool {
+        is_scoped(spec) && self.db.has_other_owner(holder, spec)
+    }
+
+    /// Removes the scoped key of a task that is about to be inserted from another owner's task. Otherwise, that task would regain
+    /// the key when a leader loads the log after the new task has been purged.
+    pub(super) fn reclaim_key(&mut self, spec: &TaskSpec) {
+        if let Some((holder, _)) = self.key_holder(spec)
+            && self.must_yield_key(holder, spec)
+        {
+            self.db.change(holder, |task| task.spec.idempotency_key = None);
+        }
+    }
+
+    fn key_holder(&self, spec: &TaskSpec) -> Option<(TaskId, TaskState)> {
+        let key = spec.idempotency_key.as_deref().filter(|key| !key.is_empty())?;
+        self.db.by_key(key, &self.settings.retention)
+    }
+}
+
+fn is_scoped(spec: &TaskSpec) -> bool {
+    let (Some(key), Some(owner)) = (spec.idempotency_key.as_deref(), spec.owner.as_deref()) else {
+        return false;
+    };
+    key.strip_prefix(owner).is_some_and(|rest| rest.starts_with(':'))
+}
