@@ -81,10 +81,11 @@ impl Account {
 
 /// Like [`run_as`], as this process's user.
 pub async fn run(argv: &[String], env: &[(&str, &str)], within: Duration) -> Ran {
-    run_as(None, argv, env, within).await
+    run_as(None, argv, env, &[], within).await
 }
 
 /// Runs the program and arguments in `argv` as `account`; none = as this process's user. If the program has not ended after `within`, it is killed, with its process group.
+/// The program does not inherit the variables in `withheld`.
 ///
 /// # Cancel safety
 /// The process group is killed.
@@ -92,9 +93,10 @@ pub async fn run_as(
     account: Option<&Account>,
     argv: &[String],
     env: &[(&str, &str)],
+    withheld: &[String],
     within: Duration,
 ) -> Ran {
-    supervise(start(account, argv, env), within).await
+    supervise(start(account, argv, env, withheld), within).await
 }
 
 /// Like [`run_as`], for a program that may start a service. The program can use transparent huge pages even if this process has
@@ -106,9 +108,10 @@ pub async fn run_hook(
     account: Option<&Account>,
     argv: &[String],
     env: &[(&str, &str)],
+    withheld: &[String],
     within: Duration,
 ) -> Ran {
-    supervise(huge_pages::allowed_during(|| start(account, argv, env)), within).await
+    supervise(huge_pages::allowed_during(|| start(account, argv, env, withheld)), within).await
 }
 
 async fn supervise(started: io::Result<(Group, pipe::Receiver)>, within: Duration) -> Ran {
@@ -131,6 +134,7 @@ fn start(
     account: Option<&Account>,
     argv: &[String],
     env: &[(&str, &str)],
+    withheld: &[String],
 ) -> io::Result<(Group, pipe::Receiver)> {
     let (program, args) = argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let (reader, writer) = io::pipe()?;
@@ -138,6 +142,9 @@ fn start(
     command.args(args).current_dir("/").stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
     // The daemon's own configuration may contain secrets.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
+    for name in withheld {
         command.env_remove(name);
     }
     if let Some(account) = account {
@@ -333,7 +340,7 @@ mod tests {
         let account = Account::find("nobody").unwrap();
         let script = "echo $(id -un) $(id -G | wc -w) $USER $LOGNAME $HOME; exit 1";
         let argv = ["sh", "-c", script].map(str::to_owned);
-        let ran = run_as(Some(&account), &argv, &[], Duration::from_secs(30)).await;
+        let ran = run_as(Some(&account), &argv, &[], &[], Duration::from_secs(30)).await;
         let expected = format!("exited with code 1: nobody 1 nobody nobody {}", account.0.dir.display());
         assert_eq!(ran.result, Err(expected));
         let error = Account::find("no-such-user").unwrap_err();
@@ -349,7 +356,7 @@ mod tests {
         set_thp_disable(false).unwrap();
         let default = run(&argv, &[], within).await.result;
         set_thp_disable(true).unwrap();
-        assert_eq!(run_hook(None, &argv, &[], within).await.result, default);
+        assert_eq!(run_hook(None, &argv, &[], &[], within).await.result, default);
         assert!(get_thp_disable().unwrap(), "the daemon's setting is restored");
     }
 
@@ -369,5 +376,12 @@ mod tests {
             gone.then_some(())
         })
         .await;
+    }
+
+    #[tokio::test]
+    async fn a_withheld_variable_is_not_inherited() {
+        let (argv, within) = (["/usr/bin/printenv", "PATH"].map(str::to_owned), Duration::from_secs(30));
+        assert_eq!(run(&argv, &[], within).await.result, Ok(()));
+        assert!(run_as(None, &argv, &[], &argv[1..], within).await.result.is_err());
     }
 }

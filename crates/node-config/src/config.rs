@@ -77,6 +77,9 @@ pub struct Exec {
     pub users: Vec<String>,
     /// Whether a command that runs as `user`, or as one of `users`, gets that user's supplementary groups.
     pub supplementary_groups: bool,
+    /// Whether the environment variables that supply the archive's credentials are removed from the environment of commands.
+    #[serde(default)]
+    pub withhold_archive_credentials: bool,
     /// Directory that contains one file per secret. By default, no secrets are available to commands.
     pub secrets: Option<PathBuf>,
     /// Whether each task runs in a PID namespace, so that all of its processes terminate with its supervisor.
@@ -240,6 +243,7 @@ impl Config {
                 user: None,
                 users: Vec::new(),
                 supplementary_groups: false,
+                withhold_archive_credentials: false,
                 secrets: None,
                 pid_namespace: PidNamespace::Auto,
                 machine_processes: false,

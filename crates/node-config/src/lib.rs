@@ -48,6 +48,7 @@ mod socket_address;
 mod tests;
 mod tls;
 mod vip;
+mod withheld;
 
 pub use self::access::Access;
 pub use self::applied::{Accepted, Applied, Change};
@@ -64,3 +65,4 @@ pub use self::log::{Log, LogFormat, directives};
 pub use self::node::{Node, all_labels};
 pub use self::tls::{Tls, TlsPeers, tls_credentials, tls_name};
 pub use self::vip::{Vip, VipBackend};
+pub use self::withheld::withheld_variables;

@@ -237,7 +237,12 @@ impl Driver {
         }
         let mut names = StdRng::from_seed(options.seed.unwrap_or_else(|| rand::rng().random()));
         let shims = Arc::new(Shims {
-            launcher: Launcher::new(options.shim.clone(), options.fork_shims, booted.store.root().to_owned()),
+            launcher: Launcher::new(
+                options.shim.clone(),
+                options.withheld_variables.clone(),
+                options.fork_shims,
+                booted.store.root().to_owned(),
+            ),
             node: options.node.clone(),
             store: booted.store,
             output_bytes_max: options.output_bytes_max,

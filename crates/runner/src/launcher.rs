@@ -43,6 +43,8 @@ const ANSWER_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Launcher {
     program: ShimProgram,
+    /// Additional variables that shims, and therefore tasks, do not inherit.
+    withheld: Vec<String>,
     /// The runner's directory. The fork server and its shims have it in their command line, for whoever looks at the processes.
     dir: PathBuf,
     forks: Mutex<Forks>,
@@ -146,8 +148,8 @@ fn begun(dir: &Path) -> io::Result<Option<ProcessId>> {
 
 impl Launcher {
     /// Creates a launcher for the runner with directory `dir`. With `forks`, the program is started once, with the first shim.
-    pub(crate) fn new(program: ShimProgram, forks: bool, dir: PathBuf) -> Self {
-        Self { program, dir, forks: Mutex::new(Forks { wanted: forks, server: None, next_id: 0 }) }
+    pub(crate) fn new(program: ShimProgram, withheld: Vec<String>, forks: bool, dir: PathBuf) -> Self {
+        Self { program, withheld, dir, forks: Mutex::new(Forks { wanted: forks, server: None, next_id: 0 }) }
     }
 
     pub(crate) fn program(&self) -> &ShimProgram {
@@ -176,7 +178,7 @@ impl Launcher {
                 return Ok(Shim::Forked(forked));
             }
             forks.server = None;
-            if let Some(server) = Server::start(&self.program, &self.dir)? {
+            if let Some(server) = Server::start(&self.program, &self.withheld, &self.dir)? {
                 return forks.server.insert(server).fork(&start, dir, &listener).map(Shim::Forked);
             }
             tracing::info!(
@@ -185,7 +187,7 @@ impl Launcher {
             forks.wanted = false;
         }
         drop(forks);
-        let mut command = command(&self.program, OwnedFd::from(listener));
+        let mut command = command(&self.program, &self.withheld, OwnedFd::from(listener));
         // Without a task there is nothing to go on with.
         let is_check = about.is_empty();
         command.arg(dir).env(MARKER, dir).envs(about);
@@ -199,7 +201,7 @@ impl Launcher {
 }
 
 /// Returns the command that starts `program` with `stdin` as its standard input.
-fn command(program: &ShimProgram, stdin: OwnedFd) -> Command {
+fn command(program: &ShimProgram, withheld: &[String], stdin: OwnedFd) -> Command {
     let mut command = Command::new(&program.program);
     command
         .arg0("taskd-shim")
@@ -211,6 +213,9 @@ fn command(program: &ShimProgram, stdin: OwnedFd) -> Command {
         .stderr(Stdio::null());
     // Tasks must not see the daemon's own configuration, which can contain secrets, and not speak for it to its service manager.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
+        command.env_remove(name);
+    }
+    for name in withheld {
         command.env_remove(name);
     }
     command
@@ -235,7 +240,7 @@ struct Server {
 
 impl Server {
     /// Starts a server. Returns none if the program does not know how to be one.
-    fn start(program: &ShimProgram, dir: &Path) -> io::Result<Option<Self>> {
+    fn start(program: &ShimProgram, withheld: &[String], dir: &Path) -> io::Result<Option<Self>> {
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         set_socket_timeout(&ours, Timeout::Send, Some(ORDER_TIMEOUT))?;
@@ -250,7 +255,7 @@ impl Server {
                 listen(&from, &told, child);
             }
         })?;
-        let mut child = command(program, theirs).arg(SERVER).arg(dir).spawn()?;
+        let mut child = command(program, withheld, theirs).arg(SERVER).arg(dir).spawn()?;
         let ready = receive::<Ready>(socket.as_fd(), &mut [0; ANSWER_BYTES_MAX]);
         if !matches!(ready, Ok(Some(_))) {
             // A program that has closed the socket is about to end. It says by its exit code that it cannot be a server.

@@ -72,6 +72,8 @@ pub struct Options {
     pub user: Option<String>,
     /// Gives a command that runs as [`user`](Self::user), or as a user that its task names, that user's supplementary groups.
     pub supplementary_groups: bool,
+    /// Additional variables of the daemon's environment that commands do not inherit.
+    pub withheld_variables: Vec<String>,
     /// Directory with a file for each secret that commands can get; none = commands get no secrets.
     pub secrets: Option<PathBuf>,
     /// Seed of the names of directories that only their task may know; none = drawn from the operating system.
@@ -130,6 +132,7 @@ impl Options {
             control_groups: true,
             user: None,
             supplementary_groups: false,
+            withheld_variables: Vec::new(),
             secrets: None,
             seed: None,
             clock,

@@ -69,6 +69,8 @@ struct Run {
     env: Vec<(&'static str, String)>,
     /// The user that runs the hook, or `None` for the daemon's user.
     user: Option<String>,
+    /// Variables that the hook does not inherit.
+    withheld: Vec<String>,
     timeout: Duration,
 }
 
@@ -97,7 +99,11 @@ impl HookRunner {
     /// Starts the hook program for `moment`, if one is configured, and returns at once. Has to be called inside a tokio runtime.
     pub fn run(&mut self, service: &ServiceName, moment: Moment, addresses: &[IpNet]) {
         let Some(argv) = self.argv(service, moment, addresses) else { return };
-        self.enqueue(service, Origin::Node, Run { argv, env: Vec::new(), user: None, timeout: WITHIN });
+        self.enqueue(
+            service,
+            Origin::Node,
+            Run { argv, env: Vec::new(), user: None, withheld: Vec::new(), timeout: WITHIN },
+        );
     }
 
     /// Starts a hook from the cluster configuration as `user`, and returns immediately.
@@ -107,6 +113,7 @@ impl HookRunner {
         hook: &Hook,
         addresses: &[IpNet],
         user: Option<String>,
+        withheld: Vec<String>,
     ) {
         let addresses: Vec<_> = addresses.iter().map(|address| address.addr().to_string()).collect();
         let env = vec![
@@ -117,7 +124,7 @@ impl HookRunner {
         self.enqueue(
             service,
             Origin::Service,
-            Run { argv: hook.script.clone(), env, user, timeout: hook.timeout },
+            Run { argv: hook.script.clone(), env, user, withheld, timeout: hook.timeout },
         );
     }
 
@@ -173,7 +180,7 @@ impl HookRunner {
 
 async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failures: mpsc::Sender<Failure>) {
     loop {
-        let Run { argv, env, user, timeout } = match waiting.recv().await {
+        let Run { argv, env, user, withheld, timeout } = match waiting.recv().await {
             Ok(run) => run,
             Err(RecvError::Lagged(count)) => {
                 let what = format!("the hook queue was full: skipped the oldest {count}");
@@ -184,7 +191,7 @@ async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failu
         };
         let env: Vec<_> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let ran = match account(user).await {
-            Ok(account) => program::run_hook(account.as_ref(), &argv, &env, timeout).await,
+            Ok(account) => program::run_hook(account.as_ref(), &argv, &env, &withheld, timeout).await,
             Err(why) => program::Ran { result: Err(why), stuck: None },
         };
         if let Err(why) = ran.result {
@@ -276,7 +283,7 @@ mod tests {
         let hook = Hook { on: HookEvent::Take, script, timeout: SOON * 10, nodes: Vec::new() };
         // The workers do not start before the first await.
         for _ in 0..HOOKS_MAX {
-            runner.run_script(&service("a"), &hook, &[], None);
+            runner.run_script(&service("a"), &hook, &[], None, Vec::new());
         }
         for _ in 0..QUEUE_MAX {
             runner.run(&service("a"), Moment::Take, &[]);

@@ -51,6 +51,8 @@ pub struct Options {
     pub guard: Option<GuardProgram>,
     /// The user that runs the scripts of the cluster configuration, by name or number; none = the daemon's user.
     pub script_user: Option<String>,
+    /// Additional variables of the daemon's environment that those scripts do not inherit.
+    pub withheld_variables: Vec<String>,
     /// Counters of the virtual IPs; by default nobody reads them.
     pub metrics: crate::Metrics,
     /// Access to failsafe mode. Without it, the node holds services only under a lease.

@@ -254,6 +254,7 @@ fn edited(
     }
     if present.is_none() {
         table(&mut file, "exec")?.insert("supplementary_groups", value(true));
+        table(&mut file, "exec")?.insert("withhold_archive_credentials", value(true));
     }
     Ok(file.to_string())
 }
@@ -287,11 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_file_enables_supplementary_groups() {
+    fn only_a_new_file_changes_what_commands_inherit() {
         for (present, enabled) in [(None, true), (Some(DELIVERED), false)] {
             let file = edited(present, "10.0.0.1", "10.0.0.1", false, ACCESS_ONLY).unwrap();
             assert_eq!(file.contains("[exec]\nsupplementary_groups = true"), enabled, "{file}");
             assert_eq!(file.contains("supplementary_groups"), enabled, "{file}");
+            assert_eq!(file.contains("withhold_archive_credentials = true"), enabled, "{file}");
         }
     }
 

@@ -218,15 +218,30 @@ fn bucket(found: &Bucket, config: &Config, context: Context<'_>) -> Report {
                 NOT_ARCHIVED,
                 format!("set archive.credentials_file to a file with {names}, or set archive.instance_credentials = true"),
             ));
-        } else if config.exec.allow {
-            let note = format!(
-                "commands inherit {names} from the node's environment; use archive.credentials_file instead"
-            );
-            parts.push(Report::note(CHECK, note));
+        } else {
+            findings.extend(inherited_credentials(config));
+        }
+    } else if config.archive.credentials_file.is_none() {
+        findings.extend(inherited_credentials(config));
+        if config.exec.allow {
+            parts.push(Report::note(CHECK, "commands can obtain the archive's instance credentials unless you block their access to the metadata \
+                 service or token file"));
         }
     }
     parts.push(Report::of(CHECK, findings, stored(&found.url)));
     Report::all(parts)
+}
+
+/// Returns the warning for a node whose archive takes its credentials from the environment, if commands inherit them.
+fn inherited_credentials(config: &Config) -> Option<Finding> {
+    (config.exec.allow && !config.exec.withhold_archive_credentials).then(|| {
+        Finding::warning(
+            "archive-credentials-inherited",
+            "commands inherit the archive's credentials from the node's environment",
+            "every submitter can read and modify the archived output of all owners and the audit log",
+            "set exec.withhold_archive_credentials = true and restart the node",
+        )
+    })
 }
 
 fn may_set_key(unit: &Unit) -> bool {
@@ -318,7 +333,12 @@ mod tests {
         let mut config = Config::embedded("n1".parse().unwrap());
         (config.archive.url, config.exec.allow) = (Some("s3://bucket".to_owned()), true);
         assert_eq!(examine(&config, Context::default()), ["archive-credentials-missing"]);
-        assert_eq!(examine(&config, Context { is_running: true, ..Context::default() }), ["note"]);
+        let running = Context { is_running: true, ..Context::default() };
+        assert_eq!(examine(&config, running), ["archive-credentials-inherited"]);
+        config.exec.withhold_archive_credentials = true;
+        assert!(examine(&config, running).is_empty());
+        (config.exec.withhold_archive_credentials, config.archive.instance_credentials) = (false, true);
+        assert_eq!(examine(&config, running), ["archive-credentials-inherited", "note"]);
         let file = dir.path().join("credentials");
         config.archive.credentials_file = Some(file.clone());
         assert_eq!(examine(&config, Context::default()), ["archive-file-invalid"]);

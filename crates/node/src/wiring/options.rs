@@ -105,6 +105,7 @@ impl Resources {
             machine_processes: self.config.exec.machine_processes,
             user: self.config.exec.user.clone(),
             supplementary_groups: self.config.exec.supplementary_groups,
+            withheld_variables: node_config::withheld_variables(&self.config),
             // Supervisors of tasks have another working directory.
             secrets: self
                 .config
@@ -156,6 +157,7 @@ impl Resources {
             drill: self.failpoints.clone(),
             guard: machine.guard.clone(),
             script_user: self.config.exec.user.clone(),
+            withheld_variables: node_config::withheld_variables(&self.config),
             metrics: self.counters.vip.clone(),
         })
     }

@@ -342,3 +342,26 @@ async fn output_is_bounded_and_what_is_missing_is_said() {
     .await;
     removed.refused(4, &["node n1", "bytes of output were removed", "tasks.output_retention_age"]);
 }
+
+#[tokio::test]
+async fn the_archives_credentials_are_withheld_if_configured() {
+    let storage = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for (withholds, expected) in [(true, "own,,,x\n"), (false, "own,x,x,x\n")] {
+        let mut cluster = Cluster::embedded(|config| {
+            config.set_quoted("archive.url", "s3://bucket");
+            config.set_quoted("archive.endpoint", format!("http://{}", storage.local_addr().unwrap()));
+            if withholds {
+                config.set("exec.withhold_archive_credentials", "true");
+            }
+        });
+        let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_REGION"];
+        cluster.nodes[0].environment.extend(names.map(|name| (name.to_owned(), "x".to_owned())));
+        cluster.nodes[0].spawn();
+        until("the node leads", SOON, async || {
+            (cluster.cli(&["task", "list"]).await.code == 0).then_some(())
+        })
+        .await;
+        let script = format!("echo ${}", names.join(",$"));
+        assert_eq!(output(&cluster, &["--env", "AWS_ACCESS_KEY_ID=own"], &script).await, expected);
+    }
+}

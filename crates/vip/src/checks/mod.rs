@@ -68,6 +68,7 @@ pub struct Checks {
     tasks: JoinSet<()>,
     stalls: StallDetector,
     script_user: Option<String>,
+    withheld: Vec<String>,
 }
 
 /// Running health check, with its task.
@@ -87,7 +88,16 @@ impl Checks {
         let results = Arc::new(CheckResults::new(Arc::clone(&links.borrow())));
         let mut tasks = JoinSet::new();
         tasks.spawn(stalls.watch("link monitor", follow(links.clone(), Arc::clone(&results))));
-        Self { results, links, running: BTreeMap::new(), next: 0, tasks, stalls, script_user: None }
+        Self {
+            results,
+            links,
+            running: BTreeMap::new(),
+            next: 0,
+            tasks,
+            stalls,
+            script_user: None,
+            withheld: Vec::new(),
+        }
     }
 
     /// Sets the user as whom scripts run, by name or number. None = the daemon's user. Has to be called before
@@ -95,6 +105,12 @@ impl Checks {
     #[must_use]
     pub fn with_script_user(mut self, user: Option<String>) -> Self {
         self.script_user = user;
+        self
+    }
+
+    /// Sets the variables that scripts do not inherit.
+    pub(crate) fn withholding(mut self, variables: Vec<String>) -> Self {
+        self.withheld = variables;
         self
     }
 
@@ -159,8 +175,9 @@ impl Checks {
         for (service, id, check, refused) in wanted {
             let (results, links, name, looked_at) =
                 (Arc::clone(&self.results), self.links.clone(), service.clone(), check.clone());
-            let runner =
-                CheckRunner::new(name.to_string(), looked_at.timeout).with_user(self.script_user.clone());
+            let runner = CheckRunner::new(name.to_string(), looked_at.timeout)
+                .with_user(self.script_user.clone())
+                .withholding(self.withheld.clone());
             let task = async move {
                 if refused {
                     results.state(&name, id, State::Fails(NO_SCRIPTS.to_owned()));

@@ -26,6 +26,7 @@ pub(super) struct CheckRunner {
     /// What the last run left behind after its timeout: a program that is not gone yet, or a search that still runs.
     busy: Option<Busy>,
     user: ScriptUser,
+    withheld: Vec<String>,
 }
 
 /// User as whom scripts run.
@@ -47,12 +48,18 @@ enum Busy {
 
 impl CheckRunner {
     pub(super) fn new(service: String, timeout: Duration) -> Self {
-        Self { service, timeout, busy: None, user: ScriptUser::Own }
+        Self { service, timeout, busy: None, user: ScriptUser::Own, withheld: Vec::new() }
     }
 
     /// Sets the user as whom scripts run, by name or number. None = the daemon's user.
     pub(super) fn with_user(mut self, user: Option<String>) -> Self {
         self.user = user.map_or(ScriptUser::Own, ScriptUser::Named);
+        self
+    }
+
+    /// Sets the variables that scripts do not inherit.
+    pub(super) fn withholding(mut self, variables: Vec<String>) -> Self {
+        self.withheld = variables;
         self
     }
 
@@ -73,7 +80,7 @@ impl CheckRunner {
             Probe::Script(argv) => {
                 let account = self.account().await?;
                 let env = [("TASKD_VIP_SERVICE", self.service.as_str())];
-                let ran = program::run_as(account.as_ref(), argv, &env, self.timeout).await;
+                let ran = program::run_as(account.as_ref(), argv, &env, &self.withheld, self.timeout).await;
                 self.busy = ran.stuck.map(Busy::Program);
                 ran.result
             }

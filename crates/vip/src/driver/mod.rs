@@ -175,8 +175,9 @@ impl Driver {
         let guard = Guard::start(options.guard.clone(), dry, &options.pulse);
         let guard_status = guard.handle().status();
         let (links, links_seen) = watch::channel(Arc::new(links));
-        let checks =
-            Checks::start(links_seen, options.pulse.clone()).with_script_user(options.script_user.clone());
+        let checks = Checks::start(links_seen, options.pulse.clone())
+            .with_script_user(options.script_user.clone())
+            .withholding(options.withheld_variables.clone());
         let fitness = checks.fitness();
         let (hooks, hook_failures) = HookRunner::new(options.facts.hooks.clone(), options.pulse.clone());
         let cluster = Cluster::new();

@@ -53,7 +53,13 @@ impl Driver {
             } else if self.dry() {
                 self.note(Some(service), format!("dry run: would run {command} on {}", state.name()));
             } else {
-                self.hooks.run_script(service, &hook, &addresses, self.options.script_user.clone());
+                self.hooks.run_script(
+                    service,
+                    &hook,
+                    &addresses,
+                    self.options.script_user.clone(),
+                    self.options.withheld_variables.clone(),
+                );
             }
         }
     }

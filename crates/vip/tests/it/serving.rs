@@ -223,6 +223,7 @@ async fn serve(
         drill: failpoints::Failpoints::none(),
         guard: None,
         script_user: None,
+        withheld_variables: Vec::new(),
         metrics: vip::Metrics::default(),
         failsafe,
     };
