@@ -1,7 +1,8 @@
 //! Secrets of commands: files of the node whose content becomes an environment variable.
 //!
 //! The daemon only lists the names, so that leaders know which node has which secret. The process that a command's program
-//! replaces reads the content, right before that. So no other process, file or message ever holds it.
+//! replaces reads the content, right before that. The shim also reads it if it has to mask the output, and is then not reused.
+//! No other process, file or message ever holds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::fault::{Fault, Step};
 
 /// Upper bound on the size of a secret, in bytes. The kernel passes variables of up to 128 KiB to a program.
-const BYTES_MAX: u64 = 64 * 1024;
+pub(crate) const BYTES_MAX: u64 = 64 * 1024;
 /// Upper bound on the secrets that a node offers, because each heartbeat lists them.
 const LISTED_MAX: usize = 128;
 /// Upper bound on the entries of the directory that are looked at.

@@ -27,6 +27,7 @@ mod attempt;
 pub(crate) mod capture;
 mod fork;
 mod init;
+mod mask;
 pub(crate) mod message;
 mod mounts;
 mod namespace;

@@ -18,6 +18,7 @@ use super::capture::Capture;
 use super::orders::Orders;
 use super::server::Pool;
 use super::supervise::{NotStarted, Observed, Shim, Supervisor};
+use super::tail::Tail;
 use super::tree::End;
 use super::wire::{LastWords, OUTPUT_LOST, PREPARING, ShimState, StartFile, Task, line};
 use crate::context::ResultError;
@@ -71,7 +72,10 @@ pub(super) fn run(
     let clock = BootClock;
     let started_ms = clock.wall().0;
     let state = ShimState { started_ms: Some(started_ms), ..state };
-    let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(start.wants_tail);
+    // Secrets are read before the task starts, because a blocked read must not delay the enforcement of its deadline.
+    let tail = start.wants_tail.then(|| Tail::masking(start.task.stage.secrets.clone()));
+    let has_read_secrets = start.wants_tail && !start.task.stage.secrets.is_empty();
+    let mut capture = Capture::new(dir, start.output_bytes_max).with_tail(tail);
     let (mut left_alive, mut observed) = (None, Observed::default());
     let end = match Supervisor::start(shim, dir, &start, state, &mut orders, &mut capture) {
         Ok(supervisor) => supervisor.finish(&mut observed).unwrap_or_else(|error| {
@@ -107,6 +111,7 @@ pub(super) fn run(
     };
     let may_reuse = reuse.is_some_and(|reuse| pool == Some(reuse.pool) && Instant::now() < reuse.until)
         && !node_failed
+        && !has_read_secrets
         && !capture.has_failed()
         && orders.is_undisturbed();
     // A record asserts that the process tree is gone. If this process could not ensure that, the daemon does.

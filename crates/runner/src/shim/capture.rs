@@ -41,9 +41,9 @@ impl Capture {
         }
     }
 
-    /// Also keeps the end of the output in memory, if `wanted`.
-    pub(super) fn with_tail(self, wanted: bool) -> Self {
-        Self { recent: wanted.then(Tail::default), ..self }
+    /// Also keeps the end of the output in `recent`, if that is set.
+    pub(super) fn with_tail(self, recent: Option<Tail>) -> Self {
+        Self { recent, ..self }
     }
 
     /// Returns the end of the output, if it was kept and there is any.

@@ -134,7 +134,7 @@ pub(super) fn may_begin(mut link: &UnixStream) -> bool {
 /// Starts the process that applies the task's settings and then executes its program, in a session of its own.
 pub(super) fn start(task: &Task, streams: Streams<'_>, starter: Starter) -> Result<Started, Fault> {
     let (link, theirs) = socket_pair().map_err(|error| unprepared(&error))?;
-    // A secret must not enter the init's memory, and the paths of a context are known only in the task's process.
+    // A secret must not enter a reusable init, and the paths of a context are known only in the task's process.
     let has_own_variables = !task.stage.secrets.is_empty() || task.context.is_some();
     let program = (!has_own_variables).then(|| program(task, &[])).transpose()?;
     let launch = Launch {

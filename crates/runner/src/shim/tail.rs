@@ -7,25 +7,64 @@ use std::path::Path;
 use proto::runner::TAIL_BYTES_MAX;
 
 use super::capture;
+use super::mask::Mask;
 use super::wire::StartFile;
+use crate::secrets::{self, Wanted};
 use crate::store;
 
 /// The number of bytes that are kept. The three additional bytes complete a character that the limit splits.
 const KEPT_BYTES: usize = TAIL_BYTES_MAX + 3;
 
+/// Variables of the daemon's environment whose values are secret.
+const INHERITED_SECRETS: [&str; 2] = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+
+/// Replaces a tail that cannot be masked, because only the killed shim knew the values that the command received.
+const OMITTED: &str = "[output omitted because it may contain secrets; see taskd task logs]\n";
+
 /// The most recent output of a task. It is kept in memory, so it does not depend on the output limit or on free disk space.
 #[derive(Debug, Default)]
-pub(super) struct Tail(VecDeque<u8>);
+pub(super) struct Tail {
+    bytes: VecDeque<u8>,
+    secrets: Wanted,
+    mask: Mask,
+}
 
 impl Tail {
-    pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.0.extend(&bytes[bytes.len().saturating_sub(KEPT_BYTES)..]);
-        self.0.drain(..self.0.len().saturating_sub(KEPT_BYTES));
+    /// Creates a tail that masks the values of `secrets`, and the archive's credentials if commands inherit them. Blocking.
+    pub(super) fn masking(secrets: Wanted) -> Self {
+        let mut tail = Self { secrets, ..Self::default() };
+        for value in INHERITED_SECRETS.into_iter().filter_map(std::env::var_os) {
+            tail.mask.add(value.as_encoded_bytes());
+        }
+        tail.read_secrets();
+        tail
     }
 
-    /// Returns at most [`TAIL_BYTES_MAX`] bytes of text, or `None` if there was no output.
+    fn read_secrets(&mut self) {
+        // A command does not start if one of its secrets is unreadable.
+        for (_, value) in self.secrets.read().unwrap_or_default() {
+            self.mask.add(value.as_encoded_bytes());
+        }
+    }
+
+    /// Returns the number of bytes to retain, which includes the start of a secret that extends into the tail.
+    fn capacity(&self) -> usize {
+        let masks_nothing = self.secrets.is_empty() && self.mask.is_empty();
+        KEPT_BYTES + if masks_nothing { 0 } else { secrets::BYTES_MAX as usize }
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        let capacity = self.capacity();
+        self.bytes.extend(&bytes[bytes.len().saturating_sub(capacity)..]);
+        self.bytes.drain(..self.bytes.len().saturating_sub(capacity));
+    }
+
+    /// Returns at most [`TAIL_BYTES_MAX`] bytes of text, or `None` if there was no output. Blocking.
     pub(super) fn into_text(mut self) -> Option<Box<str>> {
-        let text = String::from_utf8_lossy(self.0.make_contiguous());
+        // A secret may have been replaced between the first read and the command's own.
+        self.read_secrets();
+        let masked = self.mask.end_of(self.bytes.make_contiguous(), KEPT_BYTES);
+        let text = String::from_utf8_lossy(&masked);
         let start = text.ceil_char_boundary(text.len().saturating_sub(TAIL_BYTES_MAX));
         (!text.is_empty()).then(|| text[start..].into())
     }
@@ -35,12 +74,13 @@ impl Tail {
 /// was killed. The start must have been [cancelled](crate::leftovers::cancel_start). Blocking.
 pub(crate) fn recover(dir: &Path) -> Option<Box<str>> {
     let start: StartFile = store::read(&dir.join(store::START_CANCELLED)).ok()?;
-    start.wants_tail.then(|| stored(dir).ok()?.into_text())?
+    let tail = start.wants_tail.then(|| stored(dir).ok()?.into_text())??;
+    Some(if start.task.stage.secrets.is_empty() { tail } else { OMITTED.into() })
 }
 
 fn stored(dir: &Path) -> io::Result<Tail> {
-    let (mut tail, end) = (Tail::default(), capture::end(dir)?);
-    let mut offset = end.saturating_sub(KEPT_BYTES as u64);
+    let (mut tail, end) = (Tail::masking(Wanted::default()), capture::end(dir)?);
+    let mut offset = end.saturating_sub(tail.capacity() as u64);
     while offset < end {
         let (from, bytes) = capture::read(dir, offset, KEPT_BYTES)?;
         if bytes.is_empty() {
@@ -48,7 +88,7 @@ fn stored(dir: &Path) -> io::Result<Tail> {
         }
         if from > offset {
             // Output was dropped here.
-            tail = Tail::default();
+            tail.bytes.clear();
         }
         tail.push(&bytes);
         offset = from.saturating_add(bytes.len() as u64);

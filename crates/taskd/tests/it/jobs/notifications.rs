@@ -70,6 +70,28 @@ async fn message(inbox: &Inbox, index: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn secrets_are_masked_although_they_are_cut_or_replaced() {
+    let mut servers = JoinSet::new();
+    let (webhook, posts) = serve(&mut servers, http).await;
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("short"), "swordfish\n").unwrap();
+    std::fs::write(dir.path().join("long"), format!("key-{}", "marlin".repeat(2_000))).unwrap();
+    let cluster = Cluster::start_with(1, |config| config.set_quoted("exec.secrets", dir.path())).await;
+    let path = dir.path().join("cluster.toml");
+    std::fs::write(&path, format!("[notify.hook]\nwebhook = 'http://{webhook}/'\noutput = true\n")).unwrap();
+    let applied = cluster.cli(&["config", "apply", path.to_str().unwrap()]).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    let script = format!("echo $LONG and $SHORT; echo new >{}/short; exit 1", dir.path().display());
+    let secrets = ["--secret", "SHORT=short", "--secret", "LONG=long"];
+    cluster.submit(&[&secrets[..], &["--all-nodes", "--", "sh", "-c", &script]].concat()).await;
+    let post = message(&posts, 0).await;
+    assert!(
+        post.contains(r"*** and *********\n") && !post.contains("marlin") && !post.contains("swordfish"),
+        "{post}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_and_a_recovery_are_delivered() {
     let mut servers = JoinSet::new();
     let ((webhook, posts), (mailer, mails)) =
