@@ -36,7 +36,7 @@ pub(crate) fn run(workspace: &Workspace, plan: &Plan, small: bool) -> Result<()>
         bail!("the demo kills a node and requires at least two: use --nodes 3");
     }
     let interrupt = Interrupt::install()?;
-    let mut cluster = plan.start(workspace, &interrupt)?;
+    let mut cluster = plan.start_private(workspace, &interrupt)?;
     println!("{}\n{}", cluster.client().status()?.summary, cluster.service);
     let pages: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}/", node.http())).collect();
     println!("web UI (open two nodes, because one will be killed): {}", pages.join(" "));

@@ -1,7 +1,10 @@
 //! A cluster on loopback, as `cargo xtask run`, the acceptance tests and the benchmarks start it.
 
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -77,8 +80,44 @@ impl Plan {
         Ok(cluster)
     }
 
+    /// Like [`start`](Self::start), with the access rules of `taskd serve --embedded`: other local users have read-only access to
+    /// the nodes, and none to the data in a coordination service that is started for the cluster.
+    pub fn start_private(&self, workspace: &Workspace, interrupt: &Interrupt) -> Result<Cluster> {
+        let mut cluster = self.prepare_with(workspace, interrupt, Service::make_private)?;
+        let auth_file = match &self.coordination {
+            Choice::Own(Kind::Keeper) => None,
+            Choice::Own(Kind::ZooKeeper) => Some(create_credentials(cluster.dir())?),
+            // The data outlives this run, so temporary credentials would lock the next run out.
+            Choice::Hosts(hosts) => {
+                eprintln!(
+                    "warning: every client that can write to ZooKeeper at {hosts} can run commands as you"
+                );
+                None
+            }
+        };
+        for node in &mut cluster.nodes {
+            node.configure(|config| {
+                config.set("access.open", "false");
+                if let Some(path) = &auth_file {
+                    config.set_quoted("coordination.auth_file", path);
+                }
+            })?;
+        }
+        cluster.start(READY_WITHIN)?;
+        Ok(cluster)
+    }
+
     /// Builds taskd, starts the coordination service and configures the nodes without starting them.
     pub fn prepare(&self, workspace: &Workspace, interrupt: &Interrupt) -> Result<Cluster> {
+        self.prepare_with(workspace, interrupt, |_| ())
+    }
+
+    fn prepare_with(
+        &self,
+        workspace: &Workspace,
+        interrupt: &Interrupt,
+        configure: fn(&mut Service),
+    ) -> Result<Cluster> {
         let from = |first: u16| (0..self.nodes).map(move |n| first.saturating_add(n));
         let ports: Vec<u16> = from(self.base_port).collect();
         let pages: Vec<u16> = from(self.base_port.saturating_add(PAGES_AFTER)).collect();
@@ -101,7 +140,8 @@ impl Plan {
         interrupt.check()?;
         let program = built?;
         let dir = workspace.run_dir()?;
-        let service = Service::loopback(&self.coordination, &program, dir.path())?;
+        let mut service = Service::loopback(&self.coordination, &program, dir.path())?;
+        configure(&mut service);
         let mut cluster = Cluster::new(program, service, dir, interrupt)?;
         for ((port, page), n) in ports.into_iter().zip(pages).zip(1..) {
             let mut config = cluster.config(&format!("n{n}"), &format!("127.0.0.1:{port}"));
@@ -119,4 +159,13 @@ impl Plan {
         }
         Ok(cluster)
     }
+}
+
+/// Writes random ZooKeeper credentials to a file in `dir` that only this user can read, and returns its path.
+fn create_credentials(dir: &Path) -> Result<PathBuf> {
+    let (path, password) =
+        (dir.join("coordination.auth"), fs::read_to_string("/proc/sys/kernel/random/uuid")?);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+    write!(file, "digest:taskd:{password}")?;
+    Ok(path)
 }

@@ -20,7 +20,7 @@ use crate::workspace::Workspace;
 /// Starts a cluster, follows its logs, starts nodes that die again, and stops it all when the person presses Ctrl-C.
 pub(crate) fn interactive(workspace: &Workspace, plan: &Plan) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let mut cluster = plan.start(workspace, &interrupt)?;
+    let mut cluster = plan.start_private(workspace, &interrupt)?;
     print!("{}", welcome(&cluster)?);
     let mut follower = follower(&cluster);
     let mut restarts = Restarts::default();

@@ -227,6 +227,15 @@ impl Service {
         Ok(())
     }
 
+    /// Restricts a keeper to root and the current user, from its next start. Has no effect on ZooKeeper.
+    pub fn make_private(&mut self) {
+        if self.kind == Kind::Keeper {
+            for server in &mut self.servers {
+                server.command.arg("--private");
+            }
+        }
+    }
+
     /// Starts every server that is not running, without waiting.
     pub fn spawn(&mut self) -> Result<()> {
         self.iter_mut().filter(|server| !server.process.runs()).try_for_each(Server::start)

@@ -6,10 +6,12 @@
 //! | `calls` | every call of the API, by every role, through every way in |
 //! | `execution` | every request that causes execution applies the current role and grants |
 //! | `rights` | what people are told, what they see of others' tasks, and what they may do with their own |
+//! | `local` | the cluster of `cargo xtask run` is private |
 //! | `modes` | how a node was started, and reloaded, decides who may use it |
 
 mod calls;
 mod execution;
+mod local;
 mod modes;
 mod rights;
 
