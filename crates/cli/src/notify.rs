@@ -23,7 +23,8 @@ the error are those of the current leader.
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"targets\": [TARGET…]}
   TARGET  {\"name\", \"method\": \"webhook\"|\"slack\"|\"ping\"|\"email\", \"events\",
-           \"pending\", \"delivered_ms\": time or null, \"error\": text or null}")]
+           \"pending\", \"delivered_ms\": time or null, \"error\": text or null,
+           \"failing_since_ms\": time or null}")]
     List,
     /// Send a test message to a notification target
     #[command(after_help = "\

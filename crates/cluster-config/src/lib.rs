@@ -30,6 +30,7 @@ use std::collections::BTreeMap;
 pub use diff::diff;
 use proto::config::Workload;
 use proto::level;
+use proto::notify::Condition;
 pub use schedule::REBOOT_WITH_JOB;
 pub use sections::{ConfigErrors, Problem};
 pub use vip::config::TEXT_BYTES_MAX;
@@ -58,6 +59,8 @@ impl ClusterConfig {
         let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps);
         if let Some(required @ (level::FOURTH.., _)) = level::of_tasks(tasks) {
             required
+        } else if self.workload.routes.values().flat_map(Condition::of).next().is_some() {
+            (level::FOURTH, "the keys backlog_after, failing_after and degraded_after")
         } else if !self.workload.jobs.is_empty() {
             (level::THIRD, level::JOBS_ARE)
         } else if !self.targets.is_empty() {

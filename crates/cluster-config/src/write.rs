@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use proto::job::{Job, JobStep, Param};
-use proto::notify::Route;
+use proto::notify::{Condition, Route};
 use proto::operate::Quota;
 use proto::schedule::{ScheduleName, ScheduleSpec};
 use proto::task::TaskSpec;
@@ -143,6 +143,9 @@ pub(crate) fn route_entries(route: &Route) -> Vec<Entry> {
     all.list("jobs", &route.jobs);
     all.list("kinds", &route.kinds);
     all.ms("late_after", Some(route.late_after_ms));
+    for condition in Condition::ALL {
+        all.ms(condition.key(), condition.after_ms(route));
+    }
     all.some("output", route.output.then_some(true));
     all.0
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::archive::ArchiveStatus;
 use proto::failsafe::FailsafeStatus;
-use proto::finding::StalledWork;
+use proto::finding::{Finding, StalledWork};
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
 use proto::status::{
@@ -63,6 +63,8 @@ pub struct StatusInput {
     pub schedules_ahead: Option<SchedulesAhead>,
     /// Schedules and tasks that do not start, as the leader reports them.
     pub stalled_work: Option<StalledWork>,
+    /// Problems of notification targets, as the leader reports them.
+    pub notification_problems: Vec<TargetProblem>,
     /// Nodes that were members and are absent now. Empty if the leader did not answer.
     pub absent: Vec<AbsentNode>,
     /// Absent nodes whose heartbeats still reach the leader.
@@ -87,6 +89,15 @@ pub struct StatusInput {
     pub service: Service,
     /// Systemd unit of the daemon, if this one has been started by systemd.
     pub unit: Option<String>,
+}
+
+/// A problem of a notification target.
+#[derive(Clone, Debug)]
+pub struct TargetProblem {
+    /// The description and the hint.
+    pub finding: Finding,
+    /// True if the problem degrades the cluster. Otherwise it is a note.
+    pub degrades: bool,
 }
 
 /// A member that neither leads nor accepts tasks because of the members' TLS settings.

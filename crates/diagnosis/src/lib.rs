@@ -25,6 +25,7 @@
 //! | `stalled_work` | schedules and tasks that do not start |
 //! | `archive` | failures, gaps and differing settings of the archive |
 //! | `failsafe` | the availability of failsafe mode, and nodes that are not admitted to the roster |
+//! | `notifications` | targets that cannot deliver or that match nothing |
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `message` | the texts that nodes parse in each other's status |
@@ -44,6 +45,7 @@ mod log_space;
 mod members;
 mod message;
 mod notes;
+mod notifications;
 mod phrases;
 mod problems;
 mod remedy;
@@ -56,5 +58,6 @@ mod tests;
 pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};
 pub use message::MemberNote;
+pub use notifications::target_problems;
 pub use remedy::is_plain;
 pub use summary::{complete, why_no_leader};

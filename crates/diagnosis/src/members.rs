@@ -113,6 +113,7 @@ pub fn merge_response(
         status.leader = Some(LeaderStatus { sequence, ..leader.clone() });
     }
     input.absent.clone_from(&theirs.absent);
+    input.notification_problems = crate::notifications::reported_in(&theirs);
     input.sessionless = sessionless_nodes(&theirs);
     stalls.components = std::mem::take(&mut input.stalls.components);
     input.stalls = stalls;

@@ -24,6 +24,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     };
     let mut notes: Vec<_> = settings.into_iter().chain(crate::archive::notes(input)).map(note).collect();
     notes.extend(crate::stalled_work::note(input));
+    notes.extend(crate::notifications::select(input, false).map(note));
     notes.extend(upgrade(input));
     notes.extend(encryption::next_step(input));
     notes.extend(input.vips.notes.iter().cloned());

@@ -102,6 +102,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(log_space::finding(input));
     findings.extend(crate::stalled_work::findings(input));
     findings.extend(crate::archive::findings(input));
+    findings.extend(crate::notifications::select(input, true));
     findings
 }
 

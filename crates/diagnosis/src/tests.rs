@@ -96,6 +96,7 @@ fn healthy() -> StatusInput {
         fences: Vec::new(),
         paused: None,
         paused_kinds: BTreeMap::new(),
+        notification_problems: Vec::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

@@ -85,7 +85,8 @@ impl NodeTask {
         let ending = CancellationToken::new();
         reading.spawn(stalls.dispatcher.watch("the standby reader", reader.run(ending.clone())));
         reading.spawn(stalls.dispatcher.watch("the configuration reconciler", settler.run(ending.clone())));
-        reading.spawn(stalls.notifier.watch("the term monitor", notifiers.run(ending.clone())));
+        let notifiers = notifiers.run(servers.api.options.status.clone(), ending.clone());
+        reading.spawn(stalls.notifier.watch("the term monitor", notifiers));
         reading.spawn(stalls.quorum.watch("the prober", prober.run(ending.clone())));
         reading.spawn(servers.encryption.clone().keep(Arc::clone(&clock), ending.clone()));
         supervisor::record(&failpoints, &clock, "open", "listener");

@@ -247,6 +247,7 @@ impl Resources {
             machine: status::Machine::default(),
             stalls: prober.stalls.subscribe(),
             progress: prober.progress.clone(),
+            target_problems: notifier.problems.clone(),
         };
         let api = api_server::Options {
             node: node.clone(),

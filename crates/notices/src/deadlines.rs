@@ -24,7 +24,7 @@ pub(crate) struct Deadlines {
 }
 
 impl Deadlines {
-    fn set(&mut self, id: TaskId, at_ms: u64) {
+    pub(crate) fn set(&mut self, id: TaskId, at_ms: u64) {
         self.clear(id);
         self.by_time.insert((at_ms, id));
         self.by_task.insert(id, at_ms);
@@ -47,12 +47,13 @@ impl Deadlines {
 impl Notices {
     /// Sets the deadlines of all unfinished tasks, after the routes have been read or changed.
     pub(crate) fn watch_unfinished(&mut self, engine: &mut Control<'_>) {
-        (self.late, self.overlong) = Default::default();
+        (self.late, self.overlong, self.stalls) = Default::default();
         if self.routes.is_empty() {
             return;
         }
         let is_watched = |task: &&Task| {
-            !task.state().is_final() && (task.spec.origin.is_some() || warn_after_ms(engine, task).is_some())
+            !task.state().is_final()
+                && (task.spec.origin.is_some() || task.run.is_some() || warn_after_ms(engine, task).is_some())
         };
         for id in engine.db().iter().filter(is_watched).map(Task::id).collect::<Vec<_>>() {
             self.watch_start(engine, id, 0);
@@ -86,7 +87,7 @@ impl Notices {
         }
     }
 
-    /// Sets the time at which a running attempt or run becomes overlong.
+    /// Sets the time at which a running attempt or run becomes overlong, and begins to check a run for stalls.
     pub(crate) fn watch_duration(&mut self, engine: &Engine, id: TaskId) {
         let task = engine.db().get(id).filter(|task| task.state() == TaskState::Running);
         if let Some(at_ms) =
@@ -94,14 +95,21 @@ impl Notices {
         {
             self.overlong.set(id, at_ms);
         }
+        if task.is_some_and(|task| task.run.is_some()) {
+            self.stalls.set(id, engine.db().wall_ms());
+        }
     }
 
-    /// Reports the runs that have become late or overlong.
+    /// Reports the runs that have become late, stalled or overlong, and the conditions of kinds.
     pub fn report_deadlines(&mut self, engine: &mut Control<'_>, now: Now) {
         self.observe(engine);
         for (at_ms, id) in self.late.take_due(now.wall_ms) {
             self.watch_start(engine, id, at_ms);
         }
+        for (_, id) in self.stalls.take_due(now.wall_ms) {
+            self.report_stalls(engine, now, id);
+        }
+        self.check_kinds(engine, now);
         for (_, id) in self.overlong.take_due(now.wall_ms) {
             let is_running =
                 |task: &&Task| matches!(task.state(), TaskState::Running | TaskState::Cancelling);
@@ -136,7 +144,7 @@ impl Notices {
 }
 
 /// Returns the time at which a task of a schedule was due to start, including its delay and jitter, in Unix milliseconds.
-fn due_ms(task: &Task) -> Option<u64> {
+pub(crate) fn due_ms(task: &Task) -> Option<u64> {
     let origin = task.spec.origin.as_deref().filter(|_| !task.was_retried())?;
     Some(origin.tick_ms.saturating_add(task.delay_ms().unwrap_or(0)))
 }

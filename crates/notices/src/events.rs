@@ -3,10 +3,11 @@
 use proto::notify::{Event, Notice};
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_engine::{Control, why_finished};
+use task_engine::Control;
 use task_store::{EventCursor, MissedTicks, Moved, Owner, TaskEvent};
 
 use crate::Notices;
+use crate::reasons::outcome;
 use crate::routing::{Scope, new_notice, scope_of, task_notice};
 
 impl Notices {
@@ -55,6 +56,7 @@ impl Notices {
         for id in std::mem::take(&mut self.finished) {
             self.late.clear(id);
             self.overlong.clear(id);
+            self.stalls.clear(id);
             let Some(task) = engine.db().get(id).filter(|task| task.step_of().is_none()) else { continue };
             let (scope, state) = (scope_of(engine, task), task.state());
             let is_routed = self.routes.values().any(|route| scope.is_in(route));
@@ -62,7 +64,8 @@ impl Notices {
                 continue;
             }
             let event = if state.is_failure() { Event::Failed } else { Event::Succeeded };
-            let mut notice = task_notice(engine, event, task, &scope, &why_finished(task).0);
+            let mut notice = task_notice(engine, event, task, &scope, "");
+            notice.reason = outcome(engine, task);
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
             self.raise(engine, &notice, |route| scope.is_in(route));
             match scope.series() {
@@ -75,6 +78,7 @@ impl Notices {
                         scope.is_in(route)
                     });
                 }
+                _ if !state.is_failure() => self.report_end_of_stall(engine, id, &scope, notice),
                 _ => {}
             }
         }

@@ -8,14 +8,18 @@
 //! **Invariant:** a notice is written before the change that it reports. If only the notice survives, the next leader reports the
 //! event again, so each event is reported at least once.
 
+mod conditions;
 mod deadlines;
 mod events;
 mod failures;
 mod hooks;
 mod outbox;
+mod reasons;
 mod routing;
+mod stalls;
 #[cfg(test)]
 mod tests;
+mod unmatched;
 
 use std::collections::BTreeMap;
 
@@ -23,11 +27,13 @@ use proto::TaskId;
 use proto::notify::Route;
 use task_store::EventCursor;
 
+use self::conditions::Conditions;
 use self::deadlines::Deadlines;
 use self::outbox::Outbox;
 
 pub use self::failures::{Failure, FailureLog};
 pub use self::hooks::Hooks;
+pub use self::unmatched::unmatched;
 
 /// The leader's in-memory state of notifications.
 #[derive(Debug, Default)]
@@ -39,4 +45,7 @@ pub struct Notices {
     outbox: Outbox,
     late: Deadlines,
     overlong: Deadlines,
+    /// The next check of each active run for steps that do not start.
+    stalls: Deadlines,
+    conditions: Conditions,
 }

@@ -64,10 +64,23 @@ impl Outbox {
     /// Adds a notice. If too many are waiting, it is counted in the newest one with the same event, preferably of the same subject.
     pub(crate) fn push(&mut self, engine: &mut Control<'_>, target: &str, mut notice: Notice) {
         let waiting = self.targets.entry(target.to_owned()).or_default();
+        let is_crowded = waiting.len() >= TARGET_MAX || self.len >= TOTAL_MAX;
+        if is_crowded
+            && let Some(id) = waiting.values().find_map(|(_, it)| (!it.deferred.is_empty()).then_some(it.id))
+        {
+            // A deferred recipient must not cause the events of the others to be merged.
+            tracing::error!(name = target, id, "discarded a notification for a deferred recipient");
+            waiting.remove(&id);
+            engine.remove_entry(Owner::Notices, &entry_name(target, id));
+            self.len -= 1;
+        }
         let total = if waiting.len() < EXEMPT_MAX { 0 } else { self.len };
-        notice.output.take_if(|_| total >= WITH_OUTPUT_MAX);
+        if total >= WITH_OUTPUT_MAX {
+            notice.omit_output();
+        }
         let source = source(engine.db(), &notice);
-        let similar = || waiting.values().rev().filter(|(_, it)| it.event == notice.event);
+        let similar =
+            || waiting.values().rev().filter(|(_, it)| it.name() == notice.name() && it.deferred.is_empty());
         let exceeds = |headroom| waiting.len() >= TARGET_MAX + headroom || total >= TOTAL_MAX + headroom;
         let is_full = exceeds(HEADROOM) || exceeds(0) && similar().any(|(other, _)| *other == source);
         let with_subject = |subject: &str| similar().map(|(_, it)| it).find(|it| it.subject == subject);
@@ -90,14 +103,26 @@ impl Outbox {
         waiting.insert(notice.id, (source, notice));
     }
 
-    /// Removes `count` events of a notice. Those that were merged into it during its delivery remain.
-    pub(crate) fn delivered(&mut self, engine: &mut Control<'_>, target: &str, id: u64, count: u64) {
+    /// Removes `count` events of a notice. Those that were merged into it during its delivery remain. If recipients were
+    /// `deferred`, the notice remains for them.
+    pub(crate) fn delivered(
+        &mut self,
+        engine: &mut Control<'_>,
+        target: &str,
+        id: u64,
+        count: u64,
+        deferred: &[u32],
+    ) {
         let Some(waiting) = self.targets.get_mut(target) else { return };
         let Some((source, mut notice)) = waiting.remove(&id) else { return };
         engine.remove_entry(Owner::Notices, &entry_name(target, id));
         if notice.count > count {
             // A new ID makes the receiver accept the rest, and a repeated confirmation ignore it.
             (notice.id, notice.count) = (engine.next_number(), notice.count - count);
+        } else {
+            notice.deferred = deferred.to_vec();
+        }
+        if notice.id != id || !deferred.is_empty() {
             engine.put_entry(Owner::Notices, &entry_name(target, notice.id), &notice);
             waiting.insert(notice.id, (source, notice));
         } else {

@@ -8,10 +8,11 @@ use task_engine::{Control, Engine, label};
 use task_store::{Owner, Task, has_own_hook};
 
 use crate::Notices;
+use crate::conditions::{self, Conditions};
 use crate::outbox::Outbox;
 
 /// Maximum length of a notice's reason, in bytes.
-const REASON_BYTES_MAX: usize = 700;
+pub(crate) const REASON_BYTES_MAX: usize = 700;
 
 /// The properties of a task or a schedule by which routes select it.
 #[derive(Debug, Default)]
@@ -58,6 +59,7 @@ impl Notices {
         let routes =
             engine.db().entries(Owner::Routes).map(|(name, route)| (name.to_owned(), route)).collect();
         let mut notices = Self { routes, outbox: Outbox::recover(engine.db()), ..Self::default() };
+        notices.conditions = Conditions::recover(engine);
         notices.watch_unfinished(engine);
         notices
     }
@@ -74,6 +76,7 @@ impl Notices {
             _ if routes.is_empty() => true,
             Some(("schedule", name)) => !name.parse().is_ok_and(|name| engine.db().schedule(&name).is_some()),
             Some(("job", name)) => !name.parse().is_ok_and(|name| engine.job(&name).is_ok()),
+            Some((conditions::PREFIX, _)) => false,
             Some((_, node)) => !engine.db().has_entry(Owner::Nodes, node),
             None => true,
         };
@@ -99,6 +102,7 @@ impl Notices {
         for (owner, name) in stale {
             engine.remove_entry(owner, &name);
         }
+        self.conditions.retain(engine, &routes);
         if routes == self.routes {
             return;
         }
@@ -153,10 +157,16 @@ impl Notices {
         self.outbox.of(target)
     }
 
-    /// Deletes notices that were delivered, each given by its ID and its count.
-    pub fn notices_delivered(&mut self, engine: &mut Control<'_>, target: &str, delivered: &[(u64, u64)]) {
+    /// Deletes notices that were delivered, each given by its ID and its count. They remain for the `deferred` recipients, if any.
+    pub fn notices_delivered(
+        &mut self,
+        engine: &mut Control<'_>,
+        target: &str,
+        delivered: &[(u64, u64)],
+        deferred: &[u32],
+    ) {
         for (id, count) in delivered {
-            self.outbox.delivered(engine, target, *id, *count);
+            self.outbox.delivered(engine, target, *id, *count, deferred);
         }
     }
 }
@@ -176,6 +186,8 @@ pub(crate) fn new_notice(engine: &Engine, event: Event, subject: String, reason:
         service: None,
         node: None,
         output: None,
+        condition: None,
+        deferred: Vec::new(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
-use proto::notify::TargetStatus;
+use proto::notify::{Condition, TargetStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
@@ -34,7 +34,7 @@ const TESTS_MAX: usize = 16;
 struct Slot {
     target: Arc<Target>,
     pending: watch::Sender<u64>,
-    status: watch::Receiver<Status>,
+    status: watch::Sender<Status>,
     task: AbortHandle,
 }
 
@@ -117,8 +117,9 @@ impl Driver {
             }
             let target = Arc::new(target.clone());
             let (pending, wake) = watch::channel(0);
-            let (report, status) = watch::channel(Status::default());
-            let sender = Sender::new(Arc::clone(&self.options), name.clone(), Arc::clone(&target), report);
+            let status = watch::Sender::new(Status::default());
+            let sender =
+                Sender::new(Arc::clone(&self.options), name.clone(), Arc::clone(&target), status.clone());
             let task =
                 self.senders.spawn(self.options.stalls.watch("a notification sender", sender.run(wake)));
             self.slots.insert(name.clone(), Slot { target, pending, status, task });
@@ -138,23 +139,27 @@ impl Driver {
 
     fn statuses(&self) -> Vec<TargetStatus> {
         let status = |(name, slot): (&String, &Slot)| {
-            let Status { delivered_ms, error } = slot.status.borrow().clone();
+            let Status { delivered_ms, error, failing_since_ms } = slot.status.borrow().clone();
+            let conditions = Condition::of(&slot.target.route).map(|it| it.as_str().to_owned());
             TargetStatus {
                 name: name.clone(),
                 method: slot.target.method.name().to_owned(),
-                events: slot.target.events.iter().map(ToString::to_string).collect(),
+                events: slot.target.events.iter().map(ToString::to_string).chain(conditions).collect(),
                 pending: *slot.pending.borrow(),
                 delivered_ms,
                 error,
+                failing_since_ms,
             }
         };
         self.slots.iter().map(status).collect()
     }
 
     fn test(&mut self, name: String, reply: Reply<String>) {
-        let target = match self.slots.get(&name) {
+        let (target, status, pending) = match self.slots.get(&name) {
             _ if reply.is_closed() => return,
-            Some(slot) if self.tests.len() < TESTS_MAX => Arc::clone(&slot.target),
+            Some(slot) if self.tests.len() < TESTS_MAX => {
+                (Arc::clone(&slot.target), slot.status.clone(), slot.pending.subscribe())
+            }
             Some(_) => {
                 let error = ApiError::new(ApiErrorKind::Full, "too many test messages are in progress");
                 return drop(reply.send(Err(error)));
@@ -171,6 +176,10 @@ impl Driver {
                 Ok(receipt) => receipt.warning.map_or(Ok(receipt.response), Err),
                 Err(failure) => Err(failure.error),
             };
+            // Waiting notices are retried, and their results take precedence.
+            if *pending.borrow() == 0 {
+                status.send_modify(|status| status.set_error(result.clone().err(), now_ms));
+            }
             let failed =
                 |error| ApiError::new(ApiErrorKind::Conflict, format!("test of {name} failed: {error}"));
             drop(reply.send(result.map_err(failed)));

@@ -28,8 +28,13 @@ pub trait Notices: Debug + Send + Sync {
     /// Returns the undelivered notices of a target, oldest first.
     fn read(&self, target: String) -> BoxFuture<'_, Result<Vec<Notice>, ApiError>>;
 
-    /// Removes notices, each given by its ID and its count when it was read.
-    fn acknowledge(&self, target: String, notices: Vec<(u64, u64)>) -> BoxFuture<'_, Result<(), ApiError>>;
+    /// Removes notices, each given by its ID and its count when it was read. They remain for the `deferred` recipients, if any.
+    fn acknowledge(
+        &self,
+        target: String,
+        notices: Vec<(u64, u64)>,
+        deferred: Vec<u32>,
+    ) -> BoxFuture<'_, Result<(), ApiError>>;
 }
 
 /// The settings and dependencies of a notifier for one term of leadership.

@@ -26,6 +26,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Status {
     pub(crate) delivered_ms: Option<u64>,
     pub(crate) error: Option<String>,
+    pub(crate) failing_since_ms: Option<u64>,
+}
+
+impl Status {
+    /// Records the error of a delivery, or its success. `since_ms` applies to the first of consecutive errors.
+    pub(crate) fn set_error(&mut self, error: Option<String>, since_ms: u64) {
+        self.failing_since_ms = error.as_ref().map(|_| self.failing_since_ms.unwrap_or(since_ms));
+        self.error = error;
+    }
 }
 
 #[derive(Debug)]
@@ -36,6 +45,8 @@ pub(crate) struct Sender {
     outbox: Outbox,
     status: watch::Sender<Status>,
     warnings: LogLimiter,
+    /// The permanently rejected recipients of the latest mail.
+    rejection: Option<String>,
 }
 
 impl Sender {
@@ -47,7 +58,15 @@ impl Sender {
     ) -> Self {
         options.metrics.add_target(&name);
         let outbox = Outbox::new(&target);
-        Self { options, name, target, outbox, status, warnings: LogLimiter::new(LOG_INTERVAL) }
+        Self {
+            options,
+            name,
+            target,
+            outbox,
+            status,
+            warnings: LogLimiter::new(LOG_INTERVAL),
+            rejection: None,
+        }
     }
 
     /// Delivers notices whenever `pending` is above zero, until its sender is dropped.
@@ -65,7 +84,7 @@ impl Sender {
             match self.outbox.next(notices, self.options.clock.now(), self.options.clock.wall()) {
                 Next::Idle => drop(timeout(IDLE_INTERVAL, pending.changed()).await),
                 Next::Send(batch) => self.send(batch).await,
-                Next::Skip(notices) => drop(self.acknowledge(&notices).await),
+                Next::Skip(notices) => drop(self.acknowledge(&notices, &[]).await),
                 Next::Drop(notices) => self.discard(&notices).await,
             }
         }
@@ -77,30 +96,46 @@ impl Sender {
         let entries = batch.notices.iter().map(|notice| Entry::new(notice, link)).collect();
         let now_ms = options.clock.wall().0;
         let message = Message { cluster: options.cluster, target: &self.name, now_ms, entries };
-        let receipt = match transport::deliver(&self.target, options.secrets.as_deref(), &message).await {
+        let Some(target) = self.target.restricted_to(batch.deferred()) else {
+            self.acknowledge(&batch.notices, &[]).await;
+            return;
+        };
+        // A new leader does not restart the clock for notices that its predecessor could not deliver.
+        let is_first = self.status.borrow().delivered_ms.is_none();
+        let since_ms = batch.notices.first().filter(|_| is_first).map_or(now_ms, |notice| notice.at_ms);
+        let receipt = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
             Ok(receipt) => receipt,
             Err(failure) => {
                 options.metrics.failures.of(&self.name).inc();
                 self.outbox.failed(&batch, failure.cause, options.clock.now());
-                return self.report(failure.error);
+                return self.report(failure.error, since_ms);
             }
         };
-        options.metrics.sent.of(&self.name).inc_by(message.events());
-        if !self.acknowledge(&batch.notices).await {
+        if batch.deferred().is_empty() {
+            options.metrics.sent.of(&self.name).inc_by(message.events());
+        }
+        if !self.acknowledge(&batch.notices, &receipt.deferred).await {
             return;
         }
         self.outbox.delivered(&batch, options.clock.now());
         self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
-        if let Some(warning) = receipt.warning {
-            self.report(warning);
+        if batch.deferred().is_empty() || receipt.rejection.is_some() {
+            self.rejection = receipt.rejection;
+        }
+        if let Some(warning) = receipt.warning.filter(|_| !receipt.deferred.is_empty()) {
+            self.report(warning, since_ms);
+        } else if let Some(rejection) = self.rejection.clone() {
+            self.report(rejection, since_ms);
+            // Nothing is retried, so later events that wait for their turn are not a sign of a failure.
+            self.status.send_modify(|status| status.failing_since_ms = None);
         } else if !self.outbox.has_rejected() && self.status.borrow().error.is_some() {
             tracing::info!(name = self.name, "notifications are being delivered again");
-            self.status.send_modify(|status| status.error = None);
+            self.status.send_modify(|status| status.set_error(None, now_ms));
         }
     }
 
     async fn discard(&mut self, notices: &[Notice]) {
-        if !self.acknowledge(notices).await {
+        if !self.acknowledge(notices, &[]).await {
             return;
         }
         for Notice { event, subject, count, .. } in notices {
@@ -109,24 +144,31 @@ impl Sender {
         }
     }
 
-    /// Removes notices from the store, and returns whether that succeeded.
-    async fn acknowledge(&mut self, notices: &[Notice]) -> bool {
+    /// Removes notices from the store except for the `deferred` recipients, and returns whether that succeeded.
+    async fn acknowledge(&mut self, notices: &[Notice], deferred: &[u32]) -> bool {
         let ids = notices.iter().map(|notice| (notice.id, notice.count)).collect();
-        let error =
-            match timeout(STORE_TIMEOUT, self.options.notices.acknowledge(self.name.clone(), ids)).await {
-                Ok(Ok(())) => return true,
-                Ok(Err(error)) => error.message,
-                Err(_) => "timed out".to_owned(),
-            };
+        let error = match timeout(
+            STORE_TIMEOUT,
+            self.options.notices.acknowledge(self.name.clone(), ids, deferred.to_vec()),
+        )
+        .await
+        {
+            Ok(Ok(())) => return true,
+            Ok(Err(error)) => error.message,
+            Err(_) => "timed out".to_owned(),
+        };
         self.outbox.back_off(Cause::Unavailable(None), self.options.clock.now());
-        self.report(format!("cannot record a delivery in the task log: {error}"));
+        self.report(
+            format!("cannot record a delivery in the task log: {error}"),
+            self.options.clock.wall().0,
+        );
         false
     }
 
-    fn report(&mut self, error: String) {
+    fn report(&mut self, error: String, since_ms: u64) {
         if let Some(suppressed) = self.warnings.due(self.options.clock.now()) {
             tracing::warn!(name = self.name, error, suppressed, "cannot deliver notifications");
         }
-        self.status.send_modify(|status| status.error = Some(error));
+        self.status.send_modify(|status| status.set_error(Some(error), since_ms));
     }
 }

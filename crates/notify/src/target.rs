@@ -74,7 +74,23 @@ pub(crate) struct Mail {
     pub(crate) login: Option<(String, String)>,
 }
 
+/// Returns the checksum by which a notice names a deferred recipient.
+pub(crate) fn recipient_id(recipient: &Mailbox) -> u32 {
+    crc32fast::hash(recipient.email.to_string().as_bytes())
+}
+
 impl Target {
+    /// Returns the target with only the `deferred` recipients, if any are given. Returns `None` if all of them were removed.
+    pub(crate) fn restricted_to(&self, deferred: &[u32]) -> Option<Self> {
+        let mut target = self.clone();
+        if !deferred.is_empty() {
+            let Method::Email(mail) = &mut target.method else { return None };
+            mail.to.retain(|to| deferred.contains(&recipient_id(to)));
+            mail.to.first()?;
+        }
+        Some(target)
+    }
+
     /// Returns a checksum of all settings that the route does not contain. It must not change between releases, or `config diff`
     /// would report a change after an upgrade.
     pub(crate) fn delivery_checksum(&self) -> u32 {

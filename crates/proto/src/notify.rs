@@ -74,6 +74,55 @@ impl fmt::Display for Event {
     }
 }
 
+/// A lasting state that a target can subscribe to. Its notices have the event `Failed` when it begins, and `Recovered` when it ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// The oldest waiting task of a kind is too old.
+    Backlog,
+    /// Most attempts of a kind fail.
+    Failing,
+    /// The cluster is degraded.
+    Degraded,
+}
+
+impl Condition {
+    /// All conditions.
+    pub const ALL: [Self; 3] = [Self::Backlog, Self::Failing, Self::Degraded];
+
+    /// Returns the name of the event that reports the beginning of the condition.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Backlog => "backlog",
+            Self::Failing => "failing",
+            Self::Degraded => "degraded",
+        }
+    }
+
+    /// Returns the configuration key that subscribes to the condition.
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Backlog => "backlog_after",
+            Self::Failing => "failing_after",
+            Self::Degraded => "degraded_after",
+        }
+    }
+
+    /// Returns the route's threshold in milliseconds, or `None` if the route does not subscribe to the condition.
+    pub const fn after_ms(self, route: &Route) -> Option<u64> {
+        match self {
+            Self::Backlog => route.backlog_after_ms,
+            Self::Failing => route.failing_after_ms,
+            Self::Degraded => route.degraded_after_ms,
+        }
+    }
+
+    /// Returns the conditions that a route subscribes to.
+    pub fn of(route: &Route) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |condition| condition.after_ms(route).is_some())
+    }
+}
+
 /// The events that one target receives. A pattern is a name, or a prefix followed by `*`.
 ///
 /// If there are no patterns, the target receives the events of all schedules, jobs and tasks on all nodes. Otherwise it receives
@@ -91,7 +140,7 @@ pub struct Route {
     /// Patterns for the kinds of any tasks other than steps.
     #[serde(default)]
     pub kinds: Vec<String>,
-    /// The time after which a scheduled run that has not started is late, in milliseconds.
+    /// The time after which a scheduled run or a step that has not started is late, in milliseconds.
     pub late_after_ms: u64,
     /// Whether notices include the end of the command's output.
     #[serde(default)]
@@ -99,6 +148,15 @@ pub struct Route {
     /// A checksum of the target's delivery settings, by which `config diff` detects a change.
     #[serde(default)]
     pub delivery_checksum: u32,
+    /// The age from which the backlog of a kind is reported, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog_after_ms: Option<u64>,
+    /// The period over which a kind must mostly fail to be reported, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_after_ms: Option<u64>,
+    /// The time after which a degraded cluster is reported, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub degraded_after_ms: Option<u64>,
 }
 
 /// An event that has yet to be delivered to one target.
@@ -134,6 +192,27 @@ pub struct Notice {
     /// The end of the command's output, if the target requests it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
+    /// The condition whose beginning the notice reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
+    /// Checksums of the mail recipients that have yet to receive the notice, if others have received it. Release 0.3 ignores
+    /// this field and repeats the mail for all recipients.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deferred: Vec<u32>,
+}
+
+impl Notice {
+    /// Returns the name of the event in messages.
+    pub fn name(&self) -> &'static str {
+        self.condition.map_or(self.event.as_str(), Condition::as_str)
+    }
+
+    /// Removes the output, and records that in the reason.
+    pub fn omit_output(&mut self) {
+        if self.output.take().is_some() {
+            self.reason.push_str(" [output omitted]");
+        }
+    }
 }
 
 /// The delivery state of a notification target, as the leader sees it.
@@ -153,4 +232,7 @@ pub struct TargetStatus {
     /// The error of the latest delivery, if that failed.
     #[serde(default)]
     pub error: Option<String>,
+    /// The time since which deliveries have been failing, in Unix milliseconds.
+    #[serde(default)]
+    pub failing_since_ms: Option<u64>,
 }

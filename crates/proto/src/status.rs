@@ -70,6 +70,9 @@ pub struct ClusterStatus {
     /// The paused task kinds, each with the author, reason and time of its pause.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub paused_kinds: BTreeMap<String, Said>,
+    /// The problems of notification targets. Those that degrade the cluster are also in `findings`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notification_problems: Vec<Finding>,
     /// The drained nodes, which receive no new tasks. Empty if the leader did not respond.
     #[serde(default)]
     pub drained: BTreeMap<NodeId, Drain>,

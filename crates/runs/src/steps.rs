@@ -301,13 +301,20 @@ fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active) {
     engine.finish_run(now, active.claim, state, note.as_deref());
 }
 
-/// Returns the task whose failure came first, or else the first cancelled one.
+/// Returns the task whose failure came first, or else the first cancelled one. Within its step, a task that ran takes
+/// precedence, so that an absent node does not hide the error and the output of another.
 fn first_failure<'a>(engine: &'a Engine, run: &Run) -> Option<&'a Task> {
     let steps = (0..run.job().steps.len()).filter(|step| run.counts(*step).failed > 0);
     let failed =
         steps.flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| *end != Some(TaskState::Succeeded));
     let failed = failed.filter_map(|(_, id, _)| engine.db().get(id));
-    failed.min_by_key(|task| (!task.first_outcome().is_failure(), task.finished_ms, task.order()))
+    let mut failed: Vec<_> = failed.collect();
+    failed.sort_by_key(|task| (!task.first_outcome().is_failure(), task.finished_ms, task.order()));
+    let (first, step) = (*failed.first()?, |task: &'a Task| task.step_of().map(|of| &of.step));
+    let ran = |task: &&'a Task| {
+        step(task) == step(first) && task.first_outcome().is_failure() && !task.has_not_run()
+    };
+    Some(failed.into_iter().find(ran).unwrap_or(first))
 }
 
 /// Describes why the task of a step counts as unsuccessful.

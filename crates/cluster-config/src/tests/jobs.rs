@@ -130,3 +130,13 @@ fn the_examples_in_the_manual_are_valid() {
     let config = good(&blocks.collect::<String>());
     assert!(backup(&config).steps.len() > 1);
 }
+
+#[test]
+fn a_subscription_to_a_condition_requires_the_fourth_level_and_appears_in_the_diff() {
+    for key in ["backlog_after", "failing_after", "degraded_after"] {
+        let text = format!("[notify.ops]\nwebhook = 'http://127.0.0.1:1'\nevents = []\n{key} = '1m'");
+        let config = parse(&text, NOW_MS).unwrap();
+        assert_eq!(config.workload_level().0, level::FOURTH);
+        assert!(crate::diff(&Default::default(), &config.workload).concat().contains(key));
+    }
+}

@@ -32,6 +32,7 @@ fn response(from: &str, members: Vec<MemberStatus>) -> ClusterStatus {
         fences: Vec::new(),
         paused: None,
         paused_kinds: BTreeMap::new(),
+        notification_problems: Vec::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,
@@ -76,5 +77,29 @@ fn a_problem_of_any_member_makes_failsafe_mode_unavailable() {
         let address = input.members[2].address.clone();
         members::merge_response(&mut input, &mut response("n2", Vec::new()), &address, Ok(theirs));
         assert_eq!(input.failsafe.unwrap().problem.as_deref(), Some(expected));
+    }
+}
+
+#[test]
+fn a_lasting_delivery_failure_degrades_the_status_of_every_member() {
+    for (seconds, pending, degrades) in [(59, 1, false), (60, 1, true), (600, 0, false)] {
+        let target = proto::notify::TargetStatus {
+            name: "ops".to_owned(),
+            pending,
+            error: Some("cannot connect to mail.internal:25: Connection refused".to_owned()),
+            failing_since_ms: Some(0),
+            ..Default::default()
+        };
+        let notification_problems = crate::target_problems(&[target], Vec::new(), seconds * 1_000);
+        let status = |notification_problems| {
+            crate::complete(response("n1", Vec::new()), StatusInput { notification_problems, ..healthy() })
+        };
+        let follower = status(crate::notifications::reported_in(&status(notification_problems)));
+        assert_eq!(follower.summary.starts_with("DEGRADED"), degrades);
+        let text = if degrades { follower.summary } else { follower.notes.concat() };
+        assert!(
+            text.contains("target ops") && text.contains("cannot connect to … Connection refused"),
+            "{text}"
+        );
     }
 }

@@ -114,6 +114,10 @@ impl Core {
                 ));
             }
         }
+        let manual = self.db().schedules_after(None).filter(|it| !it.configured).map(|it| it.name());
+        let names = manual.chain(workload.schedules.keys()).map(|name| name.as_str()).collect();
+        let jobs = workload.jobs.keys().map(|name| name.as_str()).collect();
+        examined.notes.extend(notices::unmatched(&workload.routes, names, jobs));
         let wanted = |name: &ScheduleName| workload.schedules.contains_key(name);
         let schedules = self.db().schedules_after(None);
         let schedules = schedules.filter(|schedule| schedule.configured || wanted(schedule.name()));

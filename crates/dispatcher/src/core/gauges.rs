@@ -144,6 +144,7 @@ impl Core {
     /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
     pub(crate) fn take_counted(&mut self) -> Option<Counted> {
         let (tally, start_delays) = self.engine.take_tally();
+        self.notices.count_attempts(&tally);
         self.throughput.add(self.db().wall_ms(), &tally);
         (!tally.is_empty() || !start_delays.is_empty()).then_some(Counted { tally, start_delays })
     }

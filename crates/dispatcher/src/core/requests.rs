@@ -59,8 +59,12 @@ impl Core {
         &self.notices
     }
 
-    pub(crate) fn notices_delivered(&mut self, target: &str, delivered: &[(u64, u64)]) {
-        self.notices.notices_delivered(&mut self.engine.control(), target, delivered);
+    pub(crate) fn notices_delivered(&mut self, target: &str, delivered: &[(u64, u64)], deferred: &[u32]) {
+        self.notices.notices_delivered(&mut self.engine.control(), target, delivered, deferred);
+    }
+
+    pub(crate) fn observe_health(&mut self, now: Now, problems: &[String]) {
+        self.notices.observe_health(&mut self.engine.control(), now, problems);
     }
 
     pub(crate) fn observe_vip(&mut self, service: String, holder: Option<NodeId>, reason: &str) {

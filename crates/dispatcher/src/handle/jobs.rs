@@ -61,7 +61,8 @@ impl Handle {
         .await
     }
 
-    /// Deletes notices that a target has accepted, each given by its ID and its count. Repeating the call is safe.
+    /// Deletes notices that a target has accepted, each given by its ID and its count. They remain for the `deferred`
+    /// recipients, if any. Repeating the call is safe.
     ///
     /// # Errors
     /// Fails if this node is not the leader.
@@ -69,10 +70,34 @@ impl Handle {
         &self,
         target: String,
         delivered: Vec<(u64, u64)>,
+        deferred: Vec<u32>,
     ) -> Result<(), ApiError> {
         self.execute(Class::Any, immediately, move |driver, _| {
             // If this change is lost, a notice is repeated.
-            driver.core.notices_delivered(&target, &delivered);
+            driver.core.notices_delivered(&target, &delivered, &deferred);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Describes the patterns of notification targets that match no schedule or job.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn unmatched_routes(&self) -> Result<Vec<String>, ApiError> {
+        self.execute(Class::Any, immediately, move |driver, _| {
+            Ok(driver.core.notices().unmatched_routes(&driver.core.engine))
+        })
+        .await
+    }
+
+    /// Records the problems that degrade the cluster, and raises a notice if a change has lasted long enough.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn observe_health(&self, problems: Vec<String>) -> Result<(), ApiError> {
+        self.execute(Class::Serving, immediately, move |driver, now| {
+            driver.core.observe_health(now, &problems);
             Ok(())
         })
         .await

@@ -9,7 +9,7 @@ use proto::status::{ClusterStatus, Health, MachineStatus, is_serving};
 use crate::report::{Finding, Report};
 
 pub(crate) fn cluster(status: &ClusterStatus) -> Report {
-    let parts = [health(status), failsafe(status), releases(status), machines(status)];
+    let parts = [health(status), failsafe(status), notifications(status), releases(status), machines(status)];
     Report::all(parts)
 }
 
@@ -51,6 +51,8 @@ fn health(status: &ClusterStatus) -> Report {
             &status.summary,
             if status.stalled_work.as_ref().is_some_and(|work| work.schedules > 0) {
                 "scheduled tasks are not running"
+            } else if status.findings.first().is_some_and(|it| status.notification_problems.contains(it)) {
+                "tasks still run, but alerts do not arrive"
             } else {
                 "tasks still run, but the cluster has reduced capacity or redundancy"
             },
@@ -91,6 +93,15 @@ fn failsafe(status: &ClusterStatus) -> Report {
         finding.into_iter().collect(),
         "virtual IPs and tasks would survive an outage of ZooKeeper",
     )
+}
+
+fn notifications(status: &ClusterStatus) -> Report {
+    let findings = status.notification_problems.iter().map(|it| {
+        let hint = it.remedy.clone().unwrap_or_default();
+        Finding::warning("notify-target", &it.problem, "failures may go unreported", hint)
+    });
+    let findings: Vec<_> = findings.collect();
+    if findings.is_empty() { Report::default() } else { Report::of("notifications", findings, "") }
 }
 
 fn releases(status: &ClusterStatus) -> Report {

@@ -4,6 +4,7 @@
 //! settler ──targets──► notify::Notifier ◄──notices── dispatcher ◄──observe_vip── holders ◄── view of the virtual IPs
 //! ```
 
+mod health;
 mod holders;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::SharedClock;
+use diagnosis::input::TargetProblem;
 use failpoints::Failpoints;
 use futures::future::BoxFuture;
 use lifecycle::{Progress, StallDetector};
@@ -24,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::node_state::StateWatch;
+use crate::status::Reporter;
 
 /// The timeout for stopping a notifier, which only cancels its tasks. It is shorter than the node's wait for this task.
 const STOP_TIMEOUT: Duration = Duration::from_millis(150);
@@ -49,19 +52,28 @@ pub(crate) struct Options {
 
 /// Sends requests to the notifier of the current term. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct NotifierHandle(watch::Receiver<Option<notify::Handle>>);
+pub(crate) struct NotifierHandle {
+    current: watch::Receiver<Option<notify::Handle>>,
+    /// The problems of the targets. Empty unless this node leads.
+    pub(crate) problems: watch::Receiver<Vec<TargetProblem>>,
+}
 
 /// The task that owns the notifier of each term.
 #[derive(Debug)]
 pub(crate) struct Notifiers {
     options: Options,
     current: watch::Sender<Option<notify::Handle>>,
+    problems: watch::Sender<Vec<TargetProblem>>,
 }
 
 /// Creates the task and its handle.
 pub(crate) fn new(options: Options) -> (NotifierHandle, Notifiers) {
     let (current, handle) = watch::channel(None);
-    (NotifierHandle(handle), Notifiers { options, current })
+    let problems = watch::Sender::new(Vec::new());
+    (
+        NotifierHandle { current: handle, problems: problems.subscribe() },
+        Notifiers { options, current, problems },
+    )
 }
 
 /// Returns the URL of this node's web UI, or `None` if the node has no fixed HTTP port.
@@ -94,7 +106,7 @@ impl NotifierHandle {
     }
 
     async fn current(&self) -> Result<notify::Handle, ApiError> {
-        let mut current = self.0.clone();
+        let mut current = self.current.clone();
         let started = async { current.wait_for(Option::is_some).await.ok()?.clone() };
         let handle = tokio::time::timeout(START_TIMEOUT, started).await.ok().flatten();
         handle.ok_or_else(|| ApiError::new(ApiErrorKind::NoLeader, "this node is no longer the leader"))
@@ -106,7 +118,7 @@ impl Notifiers {
     ///
     /// # Cancel safety
     /// Cancel safe. The next leader repeats unfinished deliveries.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self, reporter: Reporter, stop: CancellationToken) {
         let mut state = self.options.node_state.clone();
         while !stop.is_cancelled() {
             let Some((epoch, dispatcher, cluster)) = self.term() else {
@@ -124,7 +136,10 @@ impl Notifiers {
                 () = stop.cancelled() => {}
                 () = term_ended => {}
                 never = holders::report(&self.options, &dispatcher) => match never {},
+                never = health::check_targets(&self, notifier.handle(), &dispatcher) => match never {},
+                never = health::check_cluster(&self.options, &reporter, &dispatcher) => match never {},
             }
+            self.problems.send_replace(Vec::new());
             self.current.send_replace(None);
             let _stopped = notifier.stop(STOP_TIMEOUT).await;
         }
@@ -166,7 +181,12 @@ impl notify::Notices for TaskLog {
         Box::pin(self.0.notices(target))
     }
 
-    fn acknowledge(&self, target: String, notices: Vec<(u64, u64)>) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(self.0.notices_delivered(target, notices))
+    fn acknowledge(
+        &self,
+        target: String,
+        notices: Vec<(u64, u64)>,
+        deferred: Vec<u32>,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(self.0.notices_delivered(target, notices, deferred))
     }
 }

@@ -64,6 +64,7 @@ pub(super) fn input(
         fences: Vec::new(),
         paused: None,
         paused_kinds: BTreeMap::new(),
+        notification_problems: Vec::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

@@ -17,7 +17,7 @@ use audit::Audit;
 use client::net::{ConnectError, Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
 use coord::LinkState;
-use diagnosis::input::{Link, StatusInput};
+use diagnosis::input::{Link, StatusInput, TargetProblem};
 use futures::StreamExt;
 use futures::stream;
 use proto::NodeId;
@@ -100,6 +100,8 @@ pub(crate) struct Reporter {
     /// Failures that this node has as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
     pub(crate) progress: progress::Monitor,
+    /// Problems of notification targets. Empty unless this node leads.
+    pub(crate) target_problems: watch::Receiver<Vec<TargetProblem>>,
 }
 
 impl Reporter {
@@ -110,6 +112,7 @@ impl Reporter {
         let mut input = self.input(&published, now);
         input.wall_ms = self.clock.wall().0;
         input.archives.insert(input.node.clone(), self.archive.as_ref().map(archive::Handle::status));
+        input.notification_problems = self.target_problems.borrow().clone();
         let mut status = frame(&self.identity, &published, now);
         let access = self.gate.status();
         if let Some(me) = input.members.iter_mut().find(|member| member.address == self.address) {
@@ -275,6 +278,7 @@ fn frame(identity: &Identity, published: &NodeState, now: Instant) -> ClusterSta
         fences: Vec::new(),
         paused: None,
         paused_kinds: BTreeMap::new(),
+        notification_problems: Vec::new(),
         drained: BTreeMap::new(),
         schedules_ahead: None,
         stalled_work: None,

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::NodeId;
-use proto::notify::{Event, Route, TARGETS_MAX};
+use proto::notify::{Condition, Event, Route, TARGETS_MAX};
 use sections::{Field, Problems, Section};
 
 use crate::target::Method;
@@ -58,7 +58,16 @@ pub fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> BTreeMap
 
 fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Problems<'_>) -> Option<Target> {
     let method = method::take(section, name, problems);
-    let events = section.take("events").map(|field| events(&field, problems));
+    let thresholds = Condition::ALL.map(|condition| {
+        let field = section.take(condition.key())?;
+        if matches!(method, Some(Method::Ping(_))) {
+            field.refuse(problems, "cannot be used with ping");
+        }
+        Some(proto::millis(section.duration(problems, condition.key(), LATE_AFTER, SECOND..=7 * DAY)))
+    });
+    let has_conditions = thresholds.iter().any(Option::is_some);
+    let [backlog_after_ms, failing_after_ms, degraded_after_ms] = thresholds;
+    let events = section.take("events").map(|field| events(&field, has_conditions, problems));
     let lists =
         ["schedules", "jobs", "kinds"].map(|key| section.take(key).map(|field| patterns(&field, problems)));
     let has_patterns = lists.iter().any(Option::is_some);
@@ -87,8 +96,18 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
         recorded.insert(Event::Failed);
     }
     let late_after_ms = proto::millis(late_after);
-    let route =
-        Route { events: recorded, schedules, jobs, kinds, late_after_ms, output, delivery_checksum: 0 };
+    let route = Route {
+        events: recorded,
+        schedules,
+        jobs,
+        kinds,
+        late_after_ms,
+        output,
+        delivery_checksum: 0,
+        backlog_after_ms,
+        failing_after_ms,
+        degraded_after_ms,
+    };
     let mut target = Target { route, events, method, interval, link, ca };
     target.route.delivery_checksum = target.delivery_checksum();
     Some(target)
@@ -113,9 +132,12 @@ fn filled<'a, 'i>(
     list
 }
 
-fn events(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeSet<Event> {
+fn events(field: &Field<'_, '_>, may_be_empty: bool, problems: &mut Problems<'_>) -> BTreeSet<Event> {
     let event = |name: &str| {
         Event::ALL.into_iter().find(|event| event.as_str() == name).ok_or_else(|| {
+            if let Some(condition) = Condition::ALL.into_iter().find(|it| it.as_str() == name) {
+                return format!("{name} needs a threshold: set {} = \"5m\" instead", condition.key());
+            }
             let names = Event::ALL.map(Event::as_str);
             match text::nearest(name, names.into_iter()) {
                 Some(near) => format!("unknown event {name:?}: did you mean {near}?"),
@@ -123,7 +145,9 @@ fn events(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> BTreeSet<Event>
             }
         })
     };
-    let list = filled(field, problems, Event::ALL.len(), r#"a list such as ["failed", "recovered"]"#);
+    let (max, wanted) = (Event::ALL.len(), r#"a list such as ["failed", "recovered"]"#);
+    let list =
+        if may_be_empty { field.list(problems, max, wanted) } else { filled(field, problems, max, wanted) };
     list.iter().filter_map(|field| field.parsed(problems, "the name of an event", event)).collect()
 }
 

@@ -5,21 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use lettre::message::SinglePart;
 use lettre::message::header::{ContentTransferEncoding, ContentType, HeaderName, HeaderValue};
 
-use super::{Message, one_line};
+use super::Message;
 use crate::target::Mail;
-
-/// The maximum length of the subject header, in bytes before encoding.
-const SUBJECT_BYTES_MAX: usize = 160;
 
 impl Message<'_> {
     /// Returns the mail with its headers. It contains only ASCII.
     pub(crate) fn mail(&self, mail: &Mail) -> Result<Vec<u8>, lettre::error::Error> {
-        let subject = match self.entries.as_slice() {
-            [entry] => format!("{}: {}", entry.label(), one_line(&entry.subject)),
-            _ => self.summary(),
-        };
         // A mail reader would decode `=?…?=`, which can contain any character.
-        let subject = text::excerpt(&subject, SUBJECT_BYTES_MAX).replace("=?", "= ?");
+        let subject = self.title().replace("=?", "= ?");
         let first = self.entries.first().map_or(0, |entry| entry.id);
         let id = format!(
             "<{}.{first}.{}.{}@{}>",

@@ -1,18 +1,18 @@
 //! The content of a message, and its formats.
 
+mod layout;
 mod mail;
 mod plain;
 mod slack;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
-
 use proto::notify::Notice;
 use proto::{ClusterId, NodeId, TaskId};
 use serde::Serialize;
 
 pub(crate) use self::plain::one_line;
+pub(crate) use self::slack::chat_capacity;
 
 /// The maximum length of a subject or reason, in bytes.
 const TEXT_BYTES_MAX: usize = 2000;
@@ -59,7 +59,7 @@ impl Entry {
         };
         Self {
             id: notice.id,
-            event: notice.event.as_str(),
+            event: notice.name(),
             at: time(notice.at_ms),
             count: notice.count,
             subject: text::excerpt(&notice.subject, TEXT_BYTES_MAX),
@@ -70,7 +70,7 @@ impl Entry {
             node: notice.node.clone(),
             service: notice.service.clone(),
             link: base.map(|base| format!("{base}/{page}")),
-            output: notice.output.clone(),
+            output: notice.output.as_deref().map(layout::mark_tail),
         }
     }
 
@@ -104,19 +104,6 @@ impl Message<'_> {
     pub(crate) fn json(&self) -> String {
         // Serializing strings and numbers cannot fail.
         serde_json::to_string(self).unwrap_or_default()
-    }
-
-    /// Counts the events by type: `14 events: 12 failed, 2 missed`.
-    fn summary(&self) -> String {
-        let mut counts = BTreeMap::<_, u64>::new();
-        for entry in &self.entries {
-            *counts.entry(entry.event).or_default() += entry.count;
-        }
-        let counts: Vec<_> = counts
-            .into_iter()
-            .map(|(event, count)| format!("{} {}", text::count(count), words(event)))
-            .collect();
-        format!("{} events: {}", text::count(self.events()), counts.join(", "))
     }
 }
 

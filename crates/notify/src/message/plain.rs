@@ -1,39 +1,51 @@
 //! Plain text, and the removal of characters that could change how user text is displayed.
 
-use std::fmt::Write as _;
+use super::layout::Style;
+use super::{Entry, Message};
 
-use super::Message;
+const STYLE: Style = Style { name, details, output };
 
 impl Message<'_> {
-    /// Returns all events as plain text. Output is indented, so that it cannot imitate another event.
+    /// Returns all events as plain text. If there are several, a list of them comes first.
     pub(crate) fn plain(&self) -> String {
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        for entry in &self.entries {
-            let _ = writeln!(text, "{}: {}", entry.label(), one_line(&entry.subject));
-            let fields = [
-                ("Reason:", Some(one_line(&entry.reason))),
-                ("Time:", Some(entry.at.clone())),
-                ("Task:", entry.task.map(|task| task.to_string())),
-                ("Node:", entry.node.as_ref().map(ToString::to_string)),
-                ("Link:", entry.link.clone()),
-            ];
-            for (name, value) in fields {
-                if let Some(value) = value {
-                    let _ = writeln!(text, "  {name:7} {value}");
-                }
-            }
-            if let Some(output) = entry.output.as_deref().filter(|output| !output.trim().is_empty()) {
-                text.push_str("  Output:\n");
-                for line in printable(output).trim_end().lines() {
-                    let _ = writeln!(text, "    {line}");
-                }
-            }
-            text.push('\n');
+        let mut index = String::new();
+        if self.entries.len() > 1 {
+            index
+                .extend(self.by_urgency().iter().map(|(label, entry)| format!("- {}\n", name(label, entry))));
+            index.push('\n');
         }
-        let _ = writeln!(text, "Sent by taskd for the target {} of cluster {}.", self.target, self.cluster);
-        text
+        let events = self.plain_within(usize::MAX);
+        format!(
+            "{index}{events}\nSent by taskd for the target {} of cluster {}.\n",
+            self.target, self.cluster
+        )
     }
+
+    /// Returns plain text that names all events, and exceeds `bytes_max` only if their names do.
+    pub(crate) fn plain_within(&self, bytes_max: usize) -> String {
+        self.layout(&STYLE, bytes_max)
+    }
+}
+
+fn name(label: &str, entry: &Entry) -> String {
+    format!("{label}: {}", one_line(&entry.subject))
+}
+
+fn details(entry: &Entry) -> String {
+    let fields = [
+        ("Reason:", Some(one_line(&entry.reason))),
+        ("Time:", Some(entry.at.clone())),
+        ("Task:", entry.task.map(|task| task.to_string())),
+        ("Node:", entry.node.as_ref().map(ToString::to_string)),
+        ("Link:", entry.link.clone()),
+    ];
+    let lines = fields.into_iter().filter_map(|(name, value)| Some(format!("\n  {name:7} {}", value?)));
+    lines.collect::<String>() + "\n"
+}
+
+/// Indents output, so that it cannot imitate another event.
+fn output(output: &str) -> String {
+    format!("  Output:\n    {}\n", output.replace('\n', "\n    "))
 }
 
 /// Returns printable text with spaces in place of line breaks and tabs.

@@ -1,46 +1,44 @@
 //! The format of Slack's incoming webhooks, which other chat servers also accept.
 
+use proto::notify::Notice;
 use serde_json::json;
 
-use super::plain::{one_line, printable};
+use super::layout::Style;
+use super::plain::one_line;
 use super::{Entry, Message};
 
-/// The approximate maximum length of a message, in bytes. Slack splits messages above 4,000 characters.
+/// The maximum length of a message, in bytes. Slack splits messages above 4,000 characters.
 const TEXT_BYTES_MAX: usize = 3800;
-/// The maximum length of a subject or reason, in bytes.
-const LINE_BYTES_MAX: usize = 400;
-/// The maximum length of an output, in bytes.
-const OUTPUT_BYTES_MAX: usize = 1000;
+/// The part of a chat message that the names of its events may occupy, in bytes.
+const NAMES_BYTES_MAX: usize = 2400;
+
+/// User text appears only as code, in which no server interprets markup.
+const STYLE: Style = Style { name, details, output };
 
 impl Message<'_> {
-    /// Returns the body of a Slack webhook. It describes as many events as fit, and counts the others.
+    /// Returns the body of a Slack webhook.
     pub(crate) fn slack(&self) -> String {
-        let mut bytes = 0;
-        let described = self.entries.iter().map(describe).enumerate().take_while(|(index, text)| {
-            bytes += text.len();
-            *index == 0 || bytes <= TEXT_BYTES_MAX
-        });
-        let mut lines: Vec<_> = described.map(|(_, text)| text).collect();
-        let omitted: u64 = self.entries.iter().skip(lines.len()).map(|entry| entry.count).sum();
-        if omitted > 0 {
-            lines.push(format!("… and {} more", text::count(omitted)));
-        }
-        if self.entries.len() > 1 {
-            lines.insert(0, format!("*{}*", self.summary()));
-        }
-        json!({ "text": lines.join("\n"), "parse": "none", "unfurl_links": false, "unfurl_media": false })
-            .to_string()
+        let text = self.layout(&STYLE, TEXT_BYTES_MAX);
+        json!({ "text": text, "parse": "none", "unfurl_links": false, "unfurl_media": false }).to_string()
     }
 }
 
-/// Describes an event. User text appears only as code, in which no server interprets markup.
-fn describe(entry: &Entry) -> String {
-    let code = |text: &str| match escape(&text::excerpt(one_line(text).trim(), LINE_BYTES_MAX)) {
-        text if text.is_empty() => text,
-        text => format!("`{text}`"),
-    };
-    let mut text =
-        format!("*{}* {}: {} ({}", entry.label(), code(&entry.subject), code(&entry.reason), entry.at);
+/// Returns how many of the first notices one chat message can name, at least one.
+pub(crate) fn chat_capacity(notices: &[Notice]) -> usize {
+    let mut bytes = 0;
+    let fitting = notices.iter().map(|notice| Entry::new(notice, None)).take_while(|entry| {
+        bytes += name(&entry.label(), entry).len() + 1;
+        bytes <= NAMES_BYTES_MAX
+    });
+    fitting.count().max(1)
+}
+
+fn name(label: &str, entry: &Entry) -> String {
+    format!("*{label}* {}", code(&entry.subject))
+}
+
+fn details(entry: &Entry) -> String {
+    let mut text = format!(": {} ({}", code(&entry.reason), entry.at);
     text.extend(entry.node.as_ref().map(|node| format!(", node {node}")));
     text.push(')');
     match (&entry.link, entry.task) {
@@ -48,13 +46,18 @@ fn describe(entry: &Entry) -> String {
         (None, Some(task)) => text.push_str(&format!(" task {task}")),
         (None, None) => {}
     }
-    let output = printable(entry.output.as_deref().unwrap_or_default());
-    let output = output.trim_end();
-    if !output.is_empty() {
-        let tail = &output[output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX))..];
-        text.push_str(&format!("\n```\n{}\n```", escape(tail)));
-    }
     text
+}
+
+fn output(output: &str) -> String {
+    format!("\n```\n{}\n```", escape(output))
+}
+
+fn code(text: &str) -> String {
+    match escape(one_line(text).trim()) {
+        text if text.is_empty() => text,
+        text => format!("`{text}`"),
+    }
 }
 
 /// Escapes Slack's control characters and replaces backticks. A zero-width space breaks up mentions and URLs, which some servers

@@ -22,6 +22,8 @@ pub(crate) fn notice(id: u64, event: Event) -> Notice {
         service: None,
         node: None,
         output: None,
+        condition: None,
+        deferred: Vec::new(),
     }
 }
 
@@ -86,11 +88,35 @@ fn a_storm_is_one_message() {
     let event = |id| if id < 298 { Event::Failed } else { Event::NodeLost };
     let notices: Vec<_> = (0..300).map(|id| notice(id, event(id))).collect();
     let message = message(&notices);
-    let (mail, json, slack) = (mail(&message), message.json(), slack(&message));
+    let (mail, json) = (mail(&message), message.json());
     for task in notices.iter().map(|notice| notice.task.unwrap().to_string()) {
         assert!(mail.contains(&task) && json.contains(&task), "{task}");
     }
-    assert!(mail.contains("Subject: [taskd] 300 events: 298 failed, 2 node lost\r\n"), "{mail}");
-    let shown = slack.matches("|Details>").count();
-    assert!(slack.len() < 4000 && slack.ends_with(&format!("and {} more", 300 - shown)), "{slack}");
+    assert!(mail.contains("Subject: [taskd] failed: schedule nightly (and 299 more events)\r\n"), "{mail}");
+}
+
+#[test]
+fn a_failure_leads_and_all_names_precede_the_output() {
+    let printed =
+        Notice { subject: "job a".to_owned(), output: Some("noise".to_owned()), ..notice(1, Event::Output) };
+    let message =
+        message(&[printed, notice(2, Event::Missed), notice(3, Event::Recovered), notice(4, Event::Failed)]);
+    assert_eq!(message.title(), "failed: schedule nightly (and 3 more events)");
+    assert!(slack(&message).starts_with("*failed* `schedule nightly`: `exit code 1`"));
+    let index = "- failed: schedule nightly\n- missed: schedule nightly\n- output: job a\n- recovered earlier: schedule nightly\n\n";
+    assert!(message.plain().starts_with(index), "{}", message.plain());
+}
+
+#[test]
+fn every_cut_of_output_is_marked() {
+    for (bytes, is_cut, is_cut_in_slack) in [(900, false, false), (4_000, false, true), (4_093, true, true)] {
+        let output = Some("x".repeat(bytes - 3) + "END");
+        let message = message(&[Notice { output, ..notice(1, Event::Failed) }]);
+        for (text, is_cut) in
+            [(message.plain(), is_cut), (message.json(), is_cut), (slack(&message), is_cut_in_slack)]
+        {
+            assert_eq!(text.matches("[earlier output omitted]").count(), usize::from(is_cut), "{text}");
+            assert!(text.contains("xEND"), "{text}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! If the receiver rejects the content of a message, the next messages have no output and half as many notices. A notice that is
 //! rejected on its own is set aside, so that it does not block later ones, and is retried occasionally until it is dropped.
+//! Notices for deferred mail recipients have a timer of their own, so their failures delay no other notice.
 
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use clock::{Instant, WallMs};
 use proto::notify::{Event, Notice};
 
 use crate::config::is_success;
+use crate::message::chat_capacity;
 use crate::target::{Method, Target};
 
 /// The delay after the first failure. It doubles with each further one.
@@ -23,7 +25,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// The time between two attempts to send a rejected notice.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// The time after which a rejected notice is dropped. It gives operators a day to fix the receiver.
+/// The time between two attempts to reach deferred recipients.
+const DEFERRED_INTERVAL: Duration = Duration::from_secs(30);
+/// The time after which a rejected or deferred notice is dropped. It gives operators a day to fix the receiver.
 const REJECTED_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The approximate maximum size of a message, in bytes. It is below the default limit of common web servers, 1 MiB.
 const MESSAGE_BYTES_MAX: usize = 512 * 1024;
@@ -58,6 +62,13 @@ pub(crate) struct Batch {
     is_last: bool,
 }
 
+impl Batch {
+    /// Returns the recipients to which the message is restricted, if others have already received it.
+    pub(crate) fn deferred(&self) -> &[u32] {
+        self.notices.first().map_or(&[], |notice| &notice.deferred)
+    }
+}
+
 /// The times of the first and the latest rejection of a notice.
 #[derive(Clone, Copy, Debug)]
 struct Rejection {
@@ -84,6 +95,10 @@ pub(crate) struct Outbox {
     limit: Option<usize>,
     /// The notices that are set aside, by ID.
     rejected: BTreeMap<u64, Rejection>,
+    /// Whether messages are short, so that only a few notices can be named in each.
+    is_chat: bool,
+    /// The deferred recipients that were last tried, and the earliest time for the next attempt.
+    deferred: (Vec<u32>, Instant),
 }
 
 impl Outbox {
@@ -93,7 +108,16 @@ impl Outbox {
             success_age_max: Duration::from_millis(target.route.late_after_ms) + target.interval,
         });
         let (not_before, rejected) = (Instant::default(), BTreeMap::new());
-        Self { interval: target.interval, ping, not_before, failures: 0, limit: None, rejected }
+        Self {
+            interval: target.interval,
+            ping,
+            not_before,
+            failures: 0,
+            limit: None,
+            is_chat: matches!(target.method, Method::Slack(_)),
+            deferred: Default::default(),
+            rejected,
+        }
     }
 
     /// Returns the earliest time for calling [`next`](Self::next).
@@ -115,10 +139,21 @@ impl Outbox {
                 return Next::Skip(skipped);
             }
         }
+        let (notices, deferred): (Vec<_>, Vec<_>) =
+            notices.into_iter().partition(|notice| notice.deferred.is_empty());
+        if let Some(next) = self.next_deferred(deferred, now, wall) {
+            return next;
+        }
         let (rejected, ready): (Vec<_>, Vec<_>) =
             notices.into_iter().partition(|notice| self.rejected.contains_key(&notice.id));
         if !ready.is_empty() {
-            return Next::Send(batch(ready, self.limit));
+            let mut batch = batch(ready, self.limit);
+            if self.is_chat {
+                let capacity = chat_capacity(&batch.notices);
+                batch.is_last &= capacity >= batch.notices.len();
+                batch.notices.truncate(capacity);
+            }
+            return Next::Send(batch);
         }
         let select = |test: &dyn Fn(&Rejection) -> bool| -> Vec<Notice> {
             rejected
@@ -136,8 +171,35 @@ impl Outbox {
         if due.is_empty() { Next::Idle } else { Next::Send(batch(due, Some(1))) }
     }
 
+    /// Returns the next action for notices with deferred recipients. The groups of recipients take turns.
+    fn next_deferred(&self, mut notices: Vec<Notice>, now: Instant, wall: WallMs) -> Option<Next> {
+        let (last, not_before) = &self.deferred;
+        if now < *not_before {
+            return None;
+        }
+        let is_expired = |notice: &Notice| {
+            notice.deferred == *last
+                && Duration::from_millis(wall.0.saturating_sub(notice.at_ms)) >= REJECTED_AGE_MAX
+        };
+        if notices.iter().any(is_expired) {
+            notices.retain(is_expired);
+            return Some(Next::Drop(notices));
+        }
+        let group = notices
+            .iter()
+            .map(|notice| &notice.deferred)
+            .min_by_key(|group| (*group <= last, *group))?
+            .clone();
+        notices.retain(|notice| notice.deferred == group);
+        Some(Next::Send(batch(notices, None)))
+    }
+
     /// Records that the receiver accepted a batch.
     pub(crate) fn delivered(&mut self, batch: &Batch, now: Instant) {
+        if !batch.deferred().is_empty() {
+            self.deferred = (batch.deferred().to_vec(), now);
+            return;
+        }
         self.failures = 0;
         self.not_before = now + self.interval;
         self.limit = self.limit.filter(|_| !batch.is_last).map(|limit| limit.saturating_mul(2));
@@ -148,6 +210,10 @@ impl Outbox {
 
     /// Records that a batch was not delivered.
     pub(crate) fn failed(&mut self, batch: &Batch, cause: Cause, now: Instant) {
+        if !batch.deferred().is_empty() {
+            self.deferred = (batch.deferred().to_vec(), now + DEFERRED_INTERVAL);
+            return;
+        }
         self.back_off(cause, now);
         if cause != Cause::Rejected {
             return;
@@ -178,7 +244,7 @@ fn batch(mut notices: Vec<Notice>, limit: Option<usize>) -> Batch {
     let total = notices.len();
     if let Some(limit) = limit {
         notices.truncate(limit);
-        notices.iter_mut().for_each(|notice| notice.output = None);
+        notices.iter_mut().for_each(Notice::omit_output);
     }
     let mut bytes = 0;
     let fitting = notices.iter().take_while(|notice| {

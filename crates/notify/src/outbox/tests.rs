@@ -1,6 +1,6 @@
 use super::*;
 use crate::config::tests::{HOOK, target};
-use crate::message::tests::notice;
+use crate::message::tests::{message, notice};
 
 fn at(seconds: u64) -> Instant {
     Instant::default() + Duration::from_secs(seconds)
@@ -99,4 +99,43 @@ fn a_ping_skips_stale_and_superseded_successes() {
         };
         assert_eq!(action, expected, "{events} at {second} s");
     }
+}
+
+#[test]
+fn slack_names_every_event_within_its_size_limit() {
+    for (count, expected) in [(8, 1), (256, 3)] {
+        let mut outbox = Outbox::new(&target("slack = 'http://127.0.0.1:1'"));
+        let failure = |id| Notice {
+            subject: format!("job j{id}"),
+            output: Some("<é>".repeat(900)),
+            ..notice(id, Event::Failed)
+        };
+        let (mut pending, mut messages): (Vec<_>, _) = ((0..count).map(failure).collect(), 0);
+        while !pending.is_empty() {
+            let batch = next_batch(&mut outbox, &pending);
+            let body: serde_json::Value = serde_json::from_str(&message(&batch.notices).slack()).unwrap();
+            let text = body["text"].as_str().unwrap();
+            assert!(text.len() <= 3_800 && text.contains("omitted]"), "{text}");
+            assert!(
+                pending.drain(..batch.notices.len()).all(|it| text.contains(&format!("`{}`", it.subject)))
+            );
+            messages += 1;
+        }
+        assert_eq!(messages, expected);
+    }
+}
+
+#[test]
+fn deferred_recipients_take_turns_delay_no_other_and_expire() {
+    let mut outbox = Outbox::new(&target(HOOK));
+    let deferred =
+        |id, recipients: &[u32]| Notice { deferred: recipients.to_vec(), ..notice(id, Event::Failed) };
+    let notices = vec![deferred(1, &[7]), deferred(2, &[7, 8]), deferred(3, &[7]), deferred(4, &[])];
+    for (second, expected) in [(0, &[1, 3][..]), (30, &[2]), (60, &[1, 3])] {
+        let Next::Send(batch) = outbox.next(notices.clone(), at(second), WallMs(0)) else { panic!() };
+        assert_eq!(ids(&batch.notices), expected);
+        outbox.failed(&batch, Cause::Unavailable(None), at(second));
+        assert_eq!((ids(&next_batch(&mut outbox, &notices).notices), outbox.not_before()), (vec![4], at(0)));
+    }
+    assert_eq!(outbox.next(notices, at(90), WallMs(86_402_000)), Next::Drop(vec![deferred(1, &[7])]));
 }

@@ -88,7 +88,7 @@ async fn evaluate(
     let mut text = format!("HTTP {}", status.as_u16());
     text.extend(status.canonical_reason().map(|reason| format!(" {reason}")));
     if status.is_success() {
-        return Ok(Receipt { response: text, warning: None });
+        return Ok(Receipt { response: text, warning: None, deferred: Vec::new(), rejection: None });
     }
     let cause = match status {
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {

@@ -23,8 +23,12 @@ pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Receipt {
     /// A description of the response.
     pub(crate) response: String,
-    /// A description of the recipients that the mail server rejected, if any.
+    /// A description of the recipients that the mail server rejected or deferred, if any.
     pub(crate) warning: Option<String>,
+    /// The IDs of the recipients that the mail server may accept later.
+    pub(crate) deferred: Vec<u32>,
+    /// A description of the recipients that the mail server rejected permanently, if any.
+    pub(crate) rejection: Option<String>,
 }
 
 /// The result of a failed delivery.

@@ -13,12 +13,24 @@ use lettre::transport::smtp::extension::ClientId;
 use super::{Failure, Receipt, connect, secrets};
 use crate::message::{Message, one_line};
 use crate::outbox::Cause;
-use crate::target::Mail;
+use crate::target::{Mail, recipient_id};
 
 /// The maximum length of a quoted server response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 300;
 /// The time to wait for the response to QUIT. The server has accepted the mail by then.
 const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The time to wait for the verification of one of several recipients. It leaves time to deliver the mail to the others.
+const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(8);
+/// The maximum number of recipients whose errors are quoted.
+const QUOTED_MAX: usize = 3;
+
+/// A recipient that the server has not accepted.
+struct Refusal {
+    recipient: u32,
+    is_permanent: bool,
+    error: String,
+}
 
 pub(super) async fn send(
     mail: &Mail,
@@ -31,21 +43,32 @@ pub(super) async fn send(
         Some((user, name)) => Some(Credentials::new(user.clone(), secrets::read(directory, name).await?)),
         None => None,
     };
-    let mut connection = open(mail, ca).await?;
-    if let Some(credentials) = credentials {
-        let result = connection.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;
-        // The text of the response could quote the credentials.
-        result.map_err(|error| match error.status() {
-            Some(code) => format!("SMTP authentication failed with code {code}; check user and password"),
-            None if error.is_client() => {
-                "the mail server offers neither AUTH PLAIN nor AUTH LOGIN".to_owned()
-            }
-            None => "SMTP authentication failed: no valid response".to_owned(),
-        })?;
-    }
-    let from = MailFrom::new(Some(mail.from.email.clone()), Vec::new());
-    connection.command(from).await.map_err(|error| describe("MAIL FROM", &error))?;
-    let warning = add_recipients(&mut connection, mail).await?;
+    let mut refusals = Vec::new();
+    let mut connection = loop {
+        let mut connection = open(mail, ca).await?;
+        if let Some(credentials) = &credentials {
+            let result = connection.auth(&[Mechanism::Plain, Mechanism::Login], credentials).await;
+            // The text of the response could quote the credentials.
+            result.map_err(|error| match error.status() {
+                Some(code) => format!("SMTP authentication failed with code {code}; check user and password"),
+                None if error.is_client() => {
+                    "the mail server offers neither AUTH PLAIN nor AUTH LOGIN".to_owned()
+                }
+                None => "SMTP authentication failed: no valid response".to_owned(),
+            })?;
+        }
+        let from = MailFrom::new(Some(mail.from.email.clone()), Vec::new());
+        connection.command(from).await.map_err(|error| describe("MAIL FROM", &error))?;
+        if add_recipients(&mut connection, mail, &mut refusals).await? {
+            break connection;
+        }
+    };
+    let warn = |refusals: &[Refusal]| {
+        (!refusals.is_empty()).then(|| format!("only some recipients were accepted: {}", summarize(refusals)))
+    };
+    let warning = warn(&refusals);
+    let deferred = refusals.extract_if(.., |it| !it.is_permanent).map(|it| it.recipient).collect();
+    let rejection = warn(&refusals);
     connection.command(Data).await.map_err(|error| describe("DATA", &error))?;
     let response = connection.message(&content).await.map_err(|error| Failure {
         cause: if error.is_permanent() { Cause::Rejected } else { Cause::Unavailable(None) },
@@ -53,7 +76,7 @@ pub(super) async fn send(
     })?;
     drop(tokio::time::timeout(QUIT_TIMEOUT, connection.quit()).await);
     let text = quote(response.first_line().unwrap_or_default());
-    Ok(Receipt { response: format!("SMTP {} {text}", response.code()), warning })
+    Ok(Receipt { response: format!("SMTP {} {text}", response.code()), warning, deferred, rejection })
 }
 
 async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, String> {
@@ -81,25 +104,44 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
     Ok(connection)
 }
 
-/// Names the recipients, and describes the first one that is permanently rejected. An invalid address does not keep the mail from
-/// the other recipients.
-async fn add_recipients(connection: &mut AsyncSmtpConnection, mail: &Mail) -> Result<Option<String>, String> {
-    let (mut is_accepted, mut rejection) = (false, None);
-    for to in &mail.to {
-        let Err(error) = connection.command(Rcpt::new(to.email.clone(), Vec::new())).await else {
-            is_accepted = true;
-            continue;
+/// Names the recipients that are not among the `refusals`, and adds those that the server does not accept. Returns false if one of
+/// them has left the connection unusable, so that the others need a new one. Fails if no recipient remains.
+async fn add_recipients(
+    connection: &mut AsyncSmtpConnection,
+    mail: &Mail,
+    refusals: &mut Vec<Refusal>,
+) -> Result<bool, String> {
+    let remaining: Vec<_> =
+        mail.to.iter().filter(|to| refusals.iter().all(|it| it.recipient != recipient_id(to))).collect();
+    let mut left = remaining.len();
+    for to in remaining {
+        let step = format!("RCPT TO {}", to.email);
+        let timeout = if left > 1 { RECIPIENT_TIMEOUT } else { super::DELIVERY_TIMEOUT };
+        let command = connection.command(Rcpt::new(to.email.clone(), Vec::new()));
+        let (error, is_permanent, is_usable) = match tokio::time::timeout(timeout, command).await {
+            Ok(Ok(_)) => continue,
+            Ok(Err(error)) => {
+                // The server closes the connection after code 421.
+                let is_usable = error.status().is_some_and(|code| u16::from(code) != 421);
+                (describe(&step, &error), error.is_permanent(), is_usable)
+            }
+            Err(_) => (format!("SMTP {step} timed out"), false, false),
         };
-        let text = describe(&format!("RCPT TO {}", to.email), &error);
-        if !error.is_permanent() {
-            return Err(text);
+        refusals.push(Refusal { recipient: recipient_id(to), is_permanent, error });
+        left -= 1;
+        if !is_usable && left > 0 {
+            return Ok(false);
         }
-        rejection.get_or_insert(text);
     }
-    match rejection {
-        Some(text) if !is_accepted => Err(text),
-        rejection => Ok(rejection.map(|text| format!("only some recipients were accepted: {text}"))),
+    if left == 0 { Err(summarize(refusals)) } else { Ok(true) }
+}
+
+fn summarize(refusals: &[Refusal]) -> String {
+    let mut errors: Vec<_> = refusals.iter().take(QUOTED_MAX).map(|it| it.error.clone()).collect();
+    if refusals.len() > QUOTED_MAX {
+        errors.push(format!("and {} more", refusals.len() - QUOTED_MAX));
     }
+    errors.join("; ")
 }
 
 fn describe(step: &str, error: &Error) -> String {

@@ -80,7 +80,7 @@ async fn smtp_responses_are_classified() {
         ("", "250 a;250 b;250 c;354 d;250 queued;221 e", "response: \"SMTP 250 queued\", warning: None"),
         ("", "250 a;550 unknown;250 c;354 d;250 queued;221 e", "accepted: SMTP RCPT TO a@example.com failed"),
         ("", "250 a;550 unknown;550 unknown", "Unavailable(None), error: \"SMTP RCPT TO a@example.com"),
-        ("", "250 a;250 b;450 later", "Unavailable(None), error: \"SMTP RCPT TO root@localhost"),
+        ("", "250 a;250 b;450 later;354 d;250 queued;221 e", "accepted: SMTP RCPT TO root@localhost"),
         ("", "250 a;250 b;250 c;354 d;554 spam", "Rejected, error: \"SMTP message failed"),
         ("", endless.as_str(), "line too long"),
         (login, "535 opensesame is wrong", "SMTP authentication failed with code 535; check"),

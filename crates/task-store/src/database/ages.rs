@@ -1,4 +1,4 @@
-//! The ages of the worker tasks that are ready to start or waiting for a retry, by kind.
+//! The ages of the tasks that are ready to start, and of the worker tasks that wait for a retry, by kind.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,8 +15,10 @@ pub(super) struct Ages(BTreeMap<String, BTreeMap<u64, u32>>);
 impl Ages {
     /// Returns the time under which a task is indexed, in Unix milliseconds, or `None` if it is not indexed.
     pub(super) fn key(task: &Task) -> Option<u64> {
-        let is_queued =
-            task.is_for_worker() && matches!(task.state(), TaskState::Queued | TaskState::Retrying);
+        if !task.is_for_worker() {
+            return (task.state() == TaskState::Queued && task.run.is_none()).then(|| task.idle_since_ms());
+        }
+        let is_queued = matches!(task.state(), TaskState::Queued | TaskState::Retrying);
         is_queued.then(|| task.submitted_ms.max(task.retried_ms).max(task.start_ms().unwrap_or(0)))
     }
 
@@ -44,8 +46,20 @@ impl Ages {
     }
 }
 
+impl Task {
+    /// Returns the time from which the next attempt of a waiting task is due, in Unix milliseconds.
+    pub fn idle_since_ms(&self) -> u64 {
+        self.waits_since_ms().max(self.attempts.last().and_then(|attempt| attempt.ended_ms).unwrap_or(0))
+    }
+}
+
 impl Database {
-    /// Returns the time at which the oldest queued or retrying worker task of a kind was first due, in Unix milliseconds.
+    /// Returns each kind that has waiting tasks, with its [`oldest_queued_ms`](Self::oldest_queued_ms).
+    pub fn backlogs(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.ages.0.iter().filter_map(|(kind, times)| Some((kind.as_str(), *times.keys().next()?)))
+    }
+
+    /// Returns the time at which the oldest waiting task of a kind was first due, in Unix milliseconds.
     pub fn oldest_queued_ms(&self, kind: &str) -> Option<u64> {
         self.ages.0.get(kind)?.keys().next().copied()
     }

@@ -81,6 +81,7 @@ pub(super) fn status() -> ClusterStatus {
         fences: Vec::new(),
         paused: None,
         paused_kinds: BTreeMap::new(),
+        notification_problems: Vec::new(),
         schedules_ahead: None,
         stalls: None,
         stalled_work: None,

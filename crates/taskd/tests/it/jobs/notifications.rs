@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::support::{Cluster, SOON};
+use crate::support::{Cluster, SOON, run_at};
 
 const HOSTILE: &str = "\"<!channel>\r\nBcc: eve@example.com\r\n.\r\nQUIT\r\né";
 
@@ -37,15 +37,26 @@ async fn http(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
     stream.write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.ok()
 }
 
+/// Stores each mail after its accepted recipients. Defers `grey@` until the first mail, rejects `gone@`, and disconnects at `typo@`.
 async fn smtp(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
     stream.write_all(b"220 mock\r\n").await.ok()?;
+    let mut recipients = String::new();
     loop {
-        if read_until(&mut stream, "\r\n").await? == "DATA\r\n" {
+        let line = read_until(&mut stream, "\r\n").await?;
+        let is_deferred = line.contains("grey@") && inbox.lock().unwrap().is_empty();
+        if line.contains("typo@") {
+            return stream.write_all(b"421 unknown domain\r\n").await.ok();
+        } else if line.contains("gone@") {
+            stream.write_all(b"550 unknown user\r\n").await.ok()?;
+            continue;
+        } else if line.starts_with("RCPT") && !is_deferred {
+            recipients.push_str(&line);
+        } else if line == "DATA\r\n" {
             stream.write_all(b"354 continue\r\n").await.ok()?;
             let mail = read_until(&mut stream, "\r\n.\r\n").await?;
-            inbox.lock().unwrap().push(mail);
+            inbox.lock().unwrap().push(format!("{recipients}{mail}"));
         }
-        stream.write_all(b"250 ok\r\n").await.ok()?;
+        stream.write_all(if is_deferred { b"450 no\r\n" } else { b"250 ok\r\n" }).await.ok()?;
     }
 }
 
@@ -165,4 +176,109 @@ async fn a_failure_and_a_recovery_are_delivered() {
     assert!(cluster.nodes[0].stop().await.0.success(), "a delivery in progress does not delay the shutdown");
     let log = cluster.nodes[0].log();
     assert!(log.contains("HTTP 500") && !log.contains("swordfish"), "{log}");
+}
+
+/// Applies a cluster configuration, and returns all output.
+async fn apply(cluster: &Cluster, config: &str) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, config).unwrap();
+    let applied = cluster.cli(&["config", "apply", file.path().to_str().unwrap()]).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    format!("{}{}", applied.stdout, applied.stderr)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_recipient_blocks_no_other_and_every_node_reports_the_target() {
+    let mut servers = JoinSet::new();
+    let (mailer, mails) = serve(&mut servers, smtp).await;
+    let cluster = Cluster::start(2).await;
+    let config = format!(
+        r#"
+        schedule.db-nightly = {{ cron = "@yearly", command = ["sh", "-c", "seq 5000; false"] }}
+        [notify.mail]
+        email = ["ops@example.test", "typo@example.test", "grey@example.test"]
+        from = "taskd@example.test"
+        smtp = "smtp://{mailer}"
+        schedules = ["db-*", "nightly"]
+        output = true
+        interval = "0s"
+        "#
+    );
+    let unmatched = "notification target mail matches no schedule with \"nightly\"";
+    assert!(apply(&cluster, &config).await.contains(unmatched));
+    assert_eq!(cluster.cli(&["schedule", "trigger", "db-nightly"]).await.code, 0);
+    for (index, recipient) in ["RCPT TO:<ops@", "RCPT TO:<grey@"].into_iter().enumerate() {
+        let mail = message(&mails, index).await;
+        assert!(mail.starts_with(recipient) && mail.matches("RCPT").count() == 1, "{mail}");
+        assert!(mail.contains("[earlier output omitted]"), "{mail}");
+    }
+    for node in &cluster.nodes {
+        for command in [&["cluster", "status"][..], &["doctor"]] {
+            until("both problems are reported", SOON, async || {
+                let text = run_at(&node.address, command).await.stdout;
+                let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+                assert!(!text.contains("typo@"), "{text}");
+                (text.contains(unmatched) && text.contains("unknown domain")).then_some(())
+            })
+            .await;
+        }
+    }
+    apply(&cluster, &config.replace("\"typo@example.test\", ", "").replace(", \"nightly\"", "")).await;
+    until("the problems are resolved", SOON, async || {
+        let status = cluster.cli(&["cluster", "status", "-o", "json"]).await.stdout;
+        let list = cluster.cli(&["notify", "list", "-o", "json"]).await.json();
+        (!status.contains("notification target") && list["targets"][0]["pending"] == 0).then_some(())
+    })
+    .await;
+    assert_eq!(mails.lock().unwrap().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_degraded_cluster_and_its_recovery_are_delivered() {
+    let mut servers = JoinSet::new();
+    let (webhook, posts) = serve(&mut servers, http).await;
+    let mut cluster = Cluster::start(2).await;
+    let keys = "events = []\ndegraded_after = '1s'\ninterval = '0s'";
+    apply(&cluster, &format!("[notify.ops]\nwebhook = 'http://{webhook}'\n{keys}")).await;
+    let arrives = async |parts: [&str; 2]| {
+        until(parts[0], SOON, async || {
+            posts
+                .lock()
+                .unwrap()
+                .last()
+                .is_some_and(|post| parts.iter().all(|part| post.contains(part)))
+                .then_some(())
+        })
+        .await;
+    };
+    cluster.nodes[1].kill();
+    arrives([r#""event":"degraded""#, "n2"]).await;
+    cluster.nodes[1].spawn();
+    arrives([r#""event":"recovered""#, r#""subject":"cluster""#]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_recipient_remains_noted_after_a_deferred_one_has_received_the_mail() {
+    let mut servers = JoinSet::new();
+    let (mailer, mails) = serve(&mut servers, smtp).await;
+    let cluster = Cluster::start(1).await;
+    let config = format!(
+        r#"
+        job.check.step.only.command = ["false"]
+        [notify.mail]
+        email = ["ops@example.test", "gone@example.test", "grey@example.test"]
+        from = "taskd@example.test"
+        smtp = "smtp://{mailer}"
+        interval = "0s"
+        "#
+    );
+    apply(&cluster, &config).await;
+    assert_eq!(cluster.cli(&["job", "run", "check"]).await.code, 0);
+    assert!(message(&mails, 1).await.starts_with("RCPT TO:<grey@"));
+    until("the rejection is noted", SOON, async || {
+        let status = cluster.cli(&["cluster", "status", "-o", "json"]).await.stdout;
+        (status.contains("target mail: only some recipients") && status.contains("unknown user"))
+            .then_some(())
+    })
+    .await;
 }

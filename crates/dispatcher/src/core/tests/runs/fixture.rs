@@ -85,7 +85,7 @@ impl Leader {
 
     pub(super) fn try_submit(&mut self, spec: TaskSpec) -> Submitted {
         self.cluster.submitted += 1;
-        let id = TaskId::from_u128(u128::from(self.cluster.submitted) << 120);
+        let id = TaskId::from_u128(u128::from(self.cluster.submitted).rotate_right(8));
         self.cluster
             .core
             .engine

@@ -1,5 +1,6 @@
 //! Runs of jobs and tasks on all nodes.
 
+mod alerts;
 mod fixture;
 mod interactions;
 mod nodes;

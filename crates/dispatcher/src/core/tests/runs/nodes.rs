@@ -12,7 +12,7 @@ use proto::task::{TaskSpec, TaskState};
 
 use super::fixture::{Leader, command};
 
-fn on_all_nodes(parallel: Option<u32>) -> TaskSpec {
+pub(super) fn on_all_nodes(parallel: Option<u32>) -> TaskSpec {
     let (mut spec, mut fan_out) = (command(&["echo", "{item}"]), FanOut::default());
     (fan_out.all_nodes, fan_out.parallel, fan_out.stop_on_failure) = (true, parallel, parallel.is_some());
     spec.rules.get_or_insert_default().fan_out = Some(fan_out);

@@ -18,12 +18,12 @@ pub(super) fn notifying(mut workload: Workload) -> Workload {
 }
 
 /// Confirms the delivery of all notices, and returns their events and subjects.
-fn deliver(leader: &mut Leader) -> Vec<String> {
+pub(super) fn deliver(leader: &mut Leader) -> Vec<String> {
     assert_eq!(leader.core().notices().notices_of("other"), []);
     let notices = leader.core().notices().notices_of("ops");
-    leader.core().notices_delivered("ops", &Vec::from_iter(notices.iter().map(|it| (it.id, it.count))));
+    leader.core().notices_delivered("ops", &Vec::from_iter(notices.iter().map(|it| (it.id, it.count))), &[]);
     leader.settle();
-    notices.iter().map(|notice| format!("{} {}", notice.event, notice.subject)).collect()
+    notices.iter().map(|notice| format!("{} {}", notice.name(), notice.subject)).collect()
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_storm_is_counted_in_a_bounded_number_of_notices() {
     // One more failure is merged while the others are being delivered.
     fail(&mut leader, 400);
     for _ in 0..2 {
-        leader.core().notices_delivered("ops", &Vec::from_iter(sent.iter().map(|it| (it.id, it.count))));
+        leader.core().notices_delivered("ops", &Vec::from_iter(sent.iter().map(|it| (it.id, it.count))), &[]);
     }
     assert_eq!(Vec::from_iter(leader.core().notices().notices_of("ops").iter().map(|it| it.count)), [1]);
 }

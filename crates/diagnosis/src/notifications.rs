@@ -1,0 +1,58 @@
+//! Notification targets that cannot deliver or that match nothing.
+//!
+//! Only a lasting failure with waiting events degrades the cluster, because it is retried and so ends when its cause does. A pattern
+//! without a match is a note, because a worker or an operator may add the schedule later.
+
+use std::time::Duration;
+
+use proto::notify::TargetStatus;
+use proto::status::ClusterStatus;
+
+use crate::finding::Finding;
+use crate::input::{StatusInput, TargetProblem};
+use crate::phrases::span;
+use crate::remedy::Remedy;
+
+/// The duration from which a failure degrades the cluster. It is longer than a restart of a receiver.
+const FAILING_MAX: Duration = Duration::from_secs(60);
+
+/// Returns the problems of the leader's targets. `unmatched` describes the patterns that match nothing.
+pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms: u64) -> Vec<TargetProblem> {
+    let failing = targets.iter().filter_map(|target| {
+        let (name, error) = (&target.name, without_addresses(target.error.as_deref()?));
+        let duration = target.failing_since_ms.map(|ms| Duration::from_millis(wall_ms.saturating_sub(ms)));
+        let waiting = text::counted(target.pending, "event");
+        let state = duration.map(|it| format!(" has been failing for {}, with {waiting} waiting", span(it)));
+        let problem = format!("notification target {name}{}: {error}", state.unwrap_or_default());
+        let hint = Remedy::typed("taskd notify list", |list| {
+            format!("run {list} for the full error, correct the cause, and run taskd notify test {name}")
+        });
+        let degrades = target.pending > 0 && duration >= Some(FAILING_MAX);
+        Some(TargetProblem { finding: Finding::new(problem, hint).published(), degrades })
+    });
+    let unmatched = unmatched.into_iter().map(|problem| {
+        let hint = "correct the target's patterns in the cluster configuration";
+        TargetProblem { finding: Finding::new(problem, hint).published(), degrades: false }
+    });
+    failing.chain(unmatched).collect()
+}
+
+/// Omits addresses, paths and quoted names. Every reader sees the status, but only operators see the settings of targets.
+fn without_addresses(error: &str) -> String {
+    let is_address = |word: &str| word.trim_end_matches([':', '.']).contains(['@', '/', '"', '.', ':']);
+    error.split(' ').map(|word| if is_address(word) { "…" } else { word }).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the problems in the leader's status.
+pub(crate) fn reported_in(leader: &ClusterStatus) -> Vec<TargetProblem> {
+    let problems = leader.notification_problems.iter();
+    problems.map(|it| TargetProblem { finding: it.clone(), degrades: leader.findings.contains(it) }).collect()
+}
+
+/// Returns either the problems that degrade the cluster, or the others.
+pub(crate) fn select(input: &StatusInput, degrades: bool) -> impl Iterator<Item = Finding> {
+    input.notification_problems.iter().filter(move |it| it.degrades == degrades).map(|it| Finding {
+        words: it.finding.problem.clone(),
+        remedy: it.finding.remedy.clone().map(|words| Remedy { words, command: it.finding.command.clone() }),
+    })
+}

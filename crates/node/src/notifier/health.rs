@@ -1,0 +1,64 @@
+//! Passes the problems of targets to the status, and the other problems of the status to the targets.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use proto::api::Via;
+use proto::status::Health;
+
+use super::{Notifiers, Options};
+use crate::status::Reporter;
+
+/// The time between two checks of the targets.
+const TARGETS_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time between two checks of the cluster, each of which queries all members.
+const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Publishes the problems of the targets until the future is dropped. The status thus never waits for the notifier.
+pub(super) async fn check_targets(
+    owner: &Notifiers,
+    notifier: notify::Handle,
+    dispatcher: &dispatcher::Handle,
+) -> Infallible {
+    loop {
+        tokio::time::sleep(TARGETS_INTERVAL).await;
+        if owner.options.targets.borrow().as_ref().is_none_or(|targets| targets.is_empty()) {
+            owner.problems.send_replace(Vec::new());
+            continue;
+        }
+        if let (Ok(targets), Ok(unmatched)) = (notifier.targets().await, dispatcher.unmatched_routes().await)
+        {
+            owner.problems.send_replace(diagnosis::target_problems(
+                &targets,
+                unmatched,
+                owner.options.clock.wall().0,
+            ));
+        }
+    }
+}
+
+/// Reports the cluster's problems to the dispatcher while a target subscribes to them, until the future is dropped.
+pub(super) async fn check_cluster(
+    options: &Options,
+    reporter: &Reporter,
+    dispatcher: &dispatcher::Handle,
+) -> Infallible {
+    loop {
+        let targets = options.targets.borrow().clone().unwrap_or_default();
+        let Some(after_ms) = targets.values().filter_map(|target| target.route.degraded_after_ms).min()
+        else {
+            tokio::time::sleep(TARGETS_INTERVAL).await;
+            continue;
+        };
+        tokio::time::sleep(CLUSTER_INTERVAL.min(Duration::from_millis(after_ms))).await;
+        let status = Box::pin(reporter.report(Via::Client)).await;
+        if status.health == Health::NoLeader {
+            continue;
+        }
+        // An undeliverable notice must not cause another.
+        let problems = status.findings.iter().filter(|it| !status.notification_problems.contains(it));
+        let problems = problems.map(|it| it.problem.clone()).collect();
+        // The next check repeats a failed report.
+        drop(dispatcher.observe_health(problems).await);
+    }
+}

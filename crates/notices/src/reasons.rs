@@ -1,0 +1,49 @@
+//! The reason in the notice of a finished task.
+
+use proto::task::TaskState;
+use task_engine::{Engine, last_end, why_finished};
+use task_store::Task;
+
+use crate::routing::REASON_BYTES_MAX;
+
+/// Maximum length of a list of steps, in bytes.
+const NAMES_BYTES_MAX: usize = 1_200;
+
+/// Describes an outcome. The error comes first, and a run with several failures names each of them.
+pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
+    let reason = if task.note.is_none()
+        && task.run.is_none()
+        && matches!(task.state(), TaskState::Failed | TaskState::Dead)
+    {
+        format!("{} (attempt {})", last_end(task), task.attempt_count)
+    } else {
+        why_finished(task).0
+    };
+    let reason = text::excerpt(&reason, REASON_BYTES_MAX);
+    let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };
+    let has_failed = |step: &&Task| {
+        step.first_outcome().is_failure() && step.step_of().is_some_and(|of| of.round == run.round)
+    };
+    let failed: Vec<_> = engine.db().steps_of(task).filter(has_failed).collect();
+    if failed.len() > 1 { format!("{reason}; all failures: {}", step_names(&failed)) } else { reason }
+}
+
+/// Lists the tasks of steps, and counts those that do not fit.
+pub(crate) fn step_names(tasks: &[&Task]) -> String {
+    let names = tasks.iter().filter_map(|task| task.step_of()).map(|of| match (&of.node, of.index) {
+        (Some(node), _) if of.job.is_none() => format!("node {node}"),
+        (Some(node), _) => format!("step {} on {node}", of.step),
+        (None, Some(index)) => format!("step {}[{index}]", of.step),
+        (None, None) => format!("step {}", of.step),
+    });
+    let mut bytes = 0;
+    let fitting = names.take_while(|name| {
+        bytes += name.len() + 2;
+        bytes <= NAMES_BYTES_MAX
+    });
+    let mut names: Vec<_> = fitting.collect();
+    if names.len() < tasks.len() {
+        names.push(format!("{} more", tasks.len() - names.len()));
+    }
+    text::and(&names)
+}

@@ -1,0 +1,52 @@
+//! Patterns of targets that select nothing, as after a schedule was renamed.
+
+use std::collections::BTreeMap;
+
+use proto::notify::Route;
+use task_engine::Engine;
+
+use crate::Notices;
+
+/// Number of patterns that one message names.
+const NAMED_MAX: usize = 10;
+
+impl Notices {
+    /// Calls [`unmatched`] for the current routes, schedules and jobs.
+    pub fn unmatched_routes(&self, engine: &Engine) -> Vec<String> {
+        let schedules = engine.db().schedules_after(None).map(|schedule| schedule.name().as_str());
+        unmatched(&self.routes, schedules.collect(), engine.jobs().map(|(name, _)| name.as_str()).collect())
+    }
+}
+
+/// Describes the patterns that match none of the `schedules` or `jobs`.
+pub fn unmatched(
+    routes: &BTreeMap<String, Route>,
+    mut schedules: Vec<&str>,
+    mut jobs: Vec<&str>,
+) -> Vec<String> {
+    schedules.sort_unstable();
+    jobs.sort_unstable();
+    let mut problems = Vec::new();
+    for (target, route) in routes {
+        for (noun, patterns, names) in
+            [("schedule", &route.schedules, &schedules), ("job", &route.jobs, &jobs)]
+        {
+            let is_unmatched = |pattern: &&String| {
+                let first = names.partition_point(|name| *name < pattern.trim_end_matches('*'));
+                !names.get(first).is_some_and(|name| text::matches_pattern(pattern, name))
+            };
+            let mut unmatched = patterns.iter().filter(is_unmatched);
+            let mut named: Vec<_> = unmatched.by_ref().take(NAMED_MAX).map(|it| format!("{it:?}")).collect();
+            if let more @ 1.. = unmatched.count() {
+                named.push(format!("{more} more"));
+            }
+            if !named.is_empty() {
+                problems.push(format!(
+                    "notification target {target} matches no {noun} with {}",
+                    text::and(&named)
+                ));
+            }
+        }
+    }
+    problems
+}
