@@ -39,10 +39,13 @@ impl Connector {
 
 fn trust(ca_file: Option<&Path>) -> Result<Trust, String> {
     let missing = "the node has no root certificates: install ca-certificates, or set archive.ca_file";
-    let Some(path) = ca_file else { return Trust::new(None).ok_or_else(|| missing.to_owned()) };
+    let Some(path) = ca_file else {
+        return Trust::new("archive.ca_file", None).ok_or_else(|| missing.to_owned());
+    };
     let pem = text::read_utf8(path, CA_BYTES_MAX)
         .map_err(|error| format!("cannot use {}: {}", path.display(), text::with_causes(&error)))?;
-    Trust::new(Some(pem.as_bytes())).ok_or_else(|| format!("{} contains no PEM certificate", path.display()))
+    Trust::new("archive.ca_file", Some(pem.as_bytes()))
+        .ok_or_else(|| format!("{} contains no PEM certificate", path.display()))
 }
 
 /// A stream that the connection pool accepts.

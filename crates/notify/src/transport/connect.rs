@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use lettre::transport::smtp::client::AsyncTokioStream;
-use tls::outbound::{self, Stream, Trust, handshake_error};
+use tls::outbound::{self, Stream, Trust};
 use tokio::io::AsyncReadExt as _;
 
 use super::{blocking, secrets};
@@ -33,22 +33,31 @@ pub(super) async fn open(url: &Url, ca: Option<&Path>) -> Result<(Box<dyn Connec
     let local = tcp.local_addr().map_err(|error| format!("cannot connect: {error}"))?;
     let mut stream: Box<dyn Stream> = Box::new(tcp);
     if url.tls {
-        stream = trust(ca).await?.encrypt(&url.host, stream).await.map_err(|it| handshake_error(&it))?;
+        stream = encrypt(url, ca, stream).await?;
     }
     let (reader, writer) = tokio::io::split(stream);
     Ok((Box::new(tokio::io::join(reader.take(READ_BYTES_MAX), writer)), local))
+}
+
+/// Performs the TLS handshake with the host of a URL.
+pub(super) async fn encrypt(
+    url: &Url,
+    ca: Option<&Path>,
+    stream: Box<dyn Stream>,
+) -> Result<Box<dyn Stream>, String> {
+    trust(ca).await?.encrypt(&url.host, stream).await
 }
 
 /// Returns the certificates of the `ca` file, or else of the system. They are read each time, so changes need no restart.
 pub(super) async fn trust(ca: Option<&Path>) -> Result<Trust, String> {
     let Some(path) = ca.map(Path::to_owned) else {
         let missing = "the leader has no root certificates: install ca-certificates, or set ca";
-        return blocking(move || Trust::new(None).ok_or_else(|| missing.to_owned())).await;
+        return blocking(move || Trust::new("ca", None).ok_or_else(|| missing.to_owned())).await;
     };
     blocking(move || {
         let pem = secrets::read_file(&path, CA_BYTES_MAX)
             .map_err(|error| format!("cannot read {} on the leader: {error}", path.display()))?;
-        Trust::new(Some(&pem)).ok_or_else(|| format!("{} contains no PEM certificate", path.display()))
+        Trust::new("ca", Some(&pem)).ok_or_else(|| format!("{} contains no PEM certificate", path.display()))
     })
     .await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
-use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, CertificateStore, TlsParameters};
 use lettre::transport::smtp::commands::{Data, Mail as MailFrom, Rcpt};
 use lettre::transport::smtp::extension::ClientId;
 
@@ -96,11 +96,15 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
         );
     }
     let failed = |error: Error| describe("STARTTLS", &error);
-    let mut tls = TlsParameters::builder(mail.server.host.clone()).certificate_store(CertificateStore::None);
-    for root in connect::trust(ca).await?.roots.iter() {
-        tls = tls.add_root_certificate(Certificate::from_der(root.to_vec()).map_err(failed)?);
-    }
+    let trust = connect::trust(ca).await?;
+    // lettre accepts no custom verifier. It still checks that the server has the certificate's key, and sends only EHLO before
+    // the certificate is verified here.
+    let tls = TlsParameters::builder(mail.server.host.clone())
+        .certificate_store(CertificateStore::None)
+        .dangerous_accept_invalid_certs(true)
+        .dangerous_accept_invalid_hostnames(true);
     connection.starttls(tls.build_rustls().map_err(failed)?, &client).await.map_err(failed)?;
+    trust.verify(&mail.server.host, connection.certificate_chain().map_err(failed)?)?;
     Ok(connection)
 }
 

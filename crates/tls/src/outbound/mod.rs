@@ -1,6 +1,7 @@
 //! Opens the TCP and TLS connections of `notify` and `archive`. The archive pools them, and each notification uses a new one.
 
 mod trust;
+mod verifier;
 
 use std::fmt::Debug;
 use std::io;
@@ -10,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
-pub use trust::{Trust, handshake_error};
+pub use trust::Trust;
 
 /// The timeout of name resolution. It lets the resolver fall back to a second server, which it does after 5 s.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);
