@@ -86,6 +86,14 @@ fn spellings_that_an_older_leader_rejects_need_a_higher_level() {
     assert_eq!(good(include_str!("tests/every-key.toml")).workload_level().0, level::WORKLOAD);
 }
 
+#[test]
+fn new_keys_of_webhooks_need_the_fourth_level() {
+    let level = |key| good(&format!("[notify.a]\nwebhook.secret = 'a'\n{key}")).workload_level().0;
+    let keys = ["body = '1'", "headers.a = 'b'", "proxy = 'http://a'", "user = 'a'\npassword.secret = 'a'"];
+    assert_eq!(keys.map(level), [level::FOURTH; 4]);
+    assert_eq!(level("token.secret = 'a'"), level::THIRD);
+}
+
 /// What `taskd schedule add` sends is what the file means.
 #[test]
 fn a_file_describes_what_the_command_line_adds() {

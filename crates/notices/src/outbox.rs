@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::notify::Notice;
+use proto::notify::{Notice, VARIOUS};
 use task_engine::Control;
 use task_store::{Account, Database, Owner};
 
@@ -23,9 +23,6 @@ const WITH_OUTPUT_MAX: usize = 512;
 /// Number of waiting notices below which a target is exempt from the limits of all targets, so that unreachable targets do not
 /// affect it.
 const EXEMPT_MAX: usize = 8;
-
-/// The subject of a notice that represents events of different subjects.
-const VARIOUS: &str = "multiple subjects";
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {

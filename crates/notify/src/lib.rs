@@ -19,10 +19,12 @@
 //! | `outbox` | Batching, backoff and discarding; no I/O |
 //! | `sender` | The delivery loop of one target |
 //! | `message` | The JSON, Slack and mail formats; no I/O |
-//! | `transport` | Secrets, TLS, HTTP and SMTP |
+//! | `template`, `alert` | Custom JSON bodies, and the keys that relate a recovery to its failure; no I/O |
+//! | `transport` | Secrets, TLS, proxies, HTTP and SMTP |
 
 pub mod config;
 
+mod alert;
 mod driver;
 mod handle;
 mod message;
@@ -32,6 +34,9 @@ mod outbox;
 mod phase;
 mod sender;
 mod target;
+mod template;
+#[cfg(test)]
+mod tests;
 mod transport;
 mod url;
 

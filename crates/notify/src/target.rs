@@ -1,12 +1,13 @@
 //! A notification target: the events that it receives and how they are delivered.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use lettre::message::Mailbox;
 use proto::notify::{Event, Route};
 
+use crate::template::Template;
 use crate::url::Url;
 
 /// A `[notify.NAME]` section of the cluster configuration.
@@ -52,6 +53,47 @@ pub(crate) struct Endpoint {
     pub(crate) url: Location,
     /// The secret that contains a bearer token.
     pub(crate) token: Option<String>,
+    /// The user for Basic authentication, and the secret that contains the password.
+    pub(crate) login: Option<(String, String)>,
+    /// The custom headers by lowercase name.
+    pub(crate) headers: BTreeMap<String, Header>,
+    pub(crate) proxy: Option<Proxy>,
+    /// The template that replaces the format of a webhook.
+    pub(crate) body: Option<Box<Template>>,
+}
+
+impl Endpoint {
+    /// Describes the settings that release 0.3.0 rejects, for the checksum.
+    fn extensions(&self) -> Vec<String> {
+        let mut parts = Vec::new();
+        parts.extend(self.login.iter().map(|(user, file)| format!("user {user}:{file}")));
+        parts.extend(self.headers.iter().map(|(name, value)| match value {
+            Header::Inline(value) => format!("header {name} {value}"),
+            Header::Secret(file) => format!("secret header {name} {file}"),
+        }));
+        if let Some(Proxy { url, login }) = &self.proxy {
+            parts.push(format!("proxy {} {}", url.tls, url.authority));
+            parts.extend(login.iter().map(|(user, file)| format!("proxy user {user}:{file}")));
+        }
+        parts.extend(self.body.iter().map(|body| format!("body {}", body.source)));
+        parts
+    }
+}
+
+/// The source of a header's value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    Inline(String),
+    /// The name of the secret that contains the value.
+    Secret(String),
+}
+
+/// An HTTP proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Proxy {
+    pub(crate) url: Url,
+    /// The user, and the secret that contains the password.
+    pub(crate) login: Option<(String, String)>,
 }
 
 /// The source of an HTTP receiver's URL.
@@ -91,6 +133,19 @@ impl Target {
         Some(target)
     }
 
+    /// Returns whether the target has HTTP settings that require feature level 4.
+    pub fn has_http_extensions(&self) -> bool {
+        match &self.method {
+            Method::Webhook(it) | Method::Slack(it) | Method::Ping(it) => !it.extensions().is_empty(),
+            Method::Email(_) => false,
+        }
+    }
+
+    /// Returns the body template of a webhook.
+    pub(crate) fn template(&self) -> Option<&Template> {
+        if let Method::Webhook(endpoint) = &self.method { endpoint.body.as_deref() } else { None }
+    }
+
     /// Returns a checksum of all settings that the route does not contain. It must not change between releases, or `config diff`
     /// would report a change after an upgrade.
     pub(crate) fn delivery_checksum(&self) -> u32 {
@@ -106,6 +161,7 @@ impl Target {
                     Location::Secret(name) => name.clone(),
                 });
                 parts.extend(endpoint.token.clone());
+                parts.extend(endpoint.extensions());
             }
             Method::Email(mail) => {
                 parts.extend([url(&mail.server), mail.starttls.to_string()]);

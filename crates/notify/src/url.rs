@@ -33,8 +33,21 @@ impl Url {
 
     /// Parses an `smtp` or `smtps` URL.
     pub(crate) fn smtp(text: &str) -> Result<Self, String> {
-        let url = Self::parse(text, [("smtp", 25, false), ("smtps", 465, true)])?;
-        if url.path == "/" { Ok(url) } else { Err("the URL must not have a path or a query".to_owned()) }
+        Self::parse(text, [("smtp", 25, false), ("smtps", 465, true)])?.without_path()
+    }
+
+    /// Parses the URL of an HTTP proxy.
+    pub(crate) fn proxy(text: &str) -> Result<Self, String> {
+        if text.contains('@') {
+            return Err(
+                "the URL must not contain credentials: use the keys proxy_user and proxy_password".to_owned()
+            );
+        }
+        Self::http(text)?.without_path()
+    }
+
+    fn without_path(self) -> Result<Self, String> {
+        if self.path == "/" { Ok(self) } else { Err("the URL must not have a path or a query".to_owned()) }
     }
 
     fn parse(text: &str, schemes: [Scheme; 2]) -> Result<Self, String> {
@@ -52,9 +65,7 @@ impl Url {
         };
         if authority.as_str().contains('@') {
             return Err(
-                "the URL must not contain a user or password: use the key token, or the keys user and \
-                        password"
-                    .to_owned(),
+                "the URL must not contain a user or password: use the keys user and password".to_owned()
             );
         }
         let host = authority.host().trim_start_matches('[').trim_end_matches(']');

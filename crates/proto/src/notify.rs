@@ -10,6 +10,9 @@ use crate::{NodeId, TaskId};
 /// The maximum number of notification targets in a cluster.
 pub const TARGETS_MAX: usize = 200;
 
+/// The subject of a notice that represents events of different subjects.
+pub const VARIOUS: &str = "multiple subjects";
+
 /// The type of an event that a target can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

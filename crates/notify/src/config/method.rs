@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use lettre::message::Mailbox;
-use proto::task::secret;
 use sections::{Field, Problems, Section};
 
-use super::filled;
-use crate::target::{Endpoint, Location, Mail, Method};
+use super::credentials::login;
+use super::{endpoint, filled};
+use crate::target::{Mail, Method};
 use crate::url::Url;
 
 /// The maximum number of recipients. Every mail server accepts this many (RFC 5321, section 4.5.3.1.8).
@@ -16,9 +16,8 @@ const RECIPIENTS_MAX: usize = 100;
 const MAILBOX_BYTES_MAX: usize = 400;
 
 const METHODS: [&str; 4] = ["webhook", "slack", "ping", "email"];
-const HTTP_KEYS: [&str; 1] = ["token"];
-const MAIL_KEYS: [&str; 5] = ["from", "smtp", "starttls", "user", "password"];
-const SECRET: &str = r#"{ secret = "FILE" }"#;
+const HTTP_KEYS: [&str; 5] = ["token", "headers", "proxy", "proxy_user", "proxy_password"];
+const MAIL_KEYS: [&str; 3] = ["from", "smtp", "starttls"];
 
 /// Takes the method out of a target's section. `name` is the position of the section's name.
 pub(super) fn take(
@@ -30,33 +29,27 @@ pub(super) fn take(
         keys.iter().filter_map(|key| Some((*key, section.take(key)?))).collect()
     };
     let (methods, http_keys, mail_keys) = (present(&METHODS), present(&HTTP_KEYS), present(&MAIL_KEYS));
+    let webhook_keys = present(&["body"]);
+    // These keys are known even if the method is missing.
+    present(&["user", "password"]);
     let [(key, field)] = methods.as_slice() else {
         problems.add(name, section.key.clone(), "must have exactly one of webhook, slack, ping and email");
         return None;
     };
-    for (_, foreign) in if *key == "email" { http_keys } else { mail_keys } {
+    let foreign_keys = match *key {
+        "webhook" => mail_keys,
+        "email" => [http_keys, webhook_keys].concat(),
+        _ => [mail_keys, webhook_keys].concat(),
+    };
+    for (_, foreign) in foreign_keys {
         foreign.refuse(problems, format!("cannot be used with {key}"));
     }
     match *key {
-        "webhook" => endpoint(field, section, problems).map(Method::Webhook),
-        "slack" => endpoint(field, section, problems).map(Method::Slack),
-        "ping" => endpoint(field, section, problems).map(Method::Ping),
+        "webhook" => endpoint::take(field, section, problems).map(Method::Webhook),
+        "slack" => endpoint::take(field, section, problems).map(Method::Slack),
+        "ping" => endpoint::take(field, section, problems).map(Method::Ping),
         _ => mail(field, section, name, problems).map(Method::Email),
     }
-}
-
-fn endpoint(
-    field: &Field<'_, '_>,
-    section: &mut Section<'_, '_>,
-    problems: &mut Problems<'_>,
-) -> Option<Endpoint> {
-    let url = if field.value.get_ref().is_table() {
-        secret(field, problems).map(Location::Secret)
-    } else {
-        field.parsed(problems, &format!("a URL or {SECRET}"), Url::http).map(Location::Inline)
-    };
-    let token = section.take("token").and_then(|field| secret(&field, problems));
-    Some(Endpoint { url: url?, token })
 }
 
 fn mail(
@@ -84,17 +77,7 @@ fn mail(
     }
     let is_local = server.as_ref().is_some_and(Url::is_loopback);
     let starttls = section.flag(problems, "starttls", !is_encrypted && !is_local);
-    let login = match (section.take("user"), section.take("password")) {
-        (Some(user), Some(password)) => {
-            let user = user.text(problems, "a user name").map(str::to_owned);
-            user.zip(secret(&password, problems))
-        }
-        (Some(field), None) | (None, Some(field)) => {
-            field.refuse(problems, "user and password must be set together");
-            None
-        }
-        (None, None) => None,
-    };
+    let login = login(section, ["user", "password"], problems);
     Some(Mail { to, from: from?, server: server?, starttls, login })
 }
 
@@ -104,22 +87,5 @@ fn mailbox(text: &str) -> Result<Mailbox, String> {
     // A non-ASCII address would require SMTPUTF8 on every server on the way.
     parsed.filter(|mailbox| mailbox.email.to_string().is_ascii()).ok_or_else(|| {
         format!(r#"invalid address {text:?}: expected "ops@example.com" or "Name <ops@example.com>""#)
-    })
-}
-
-/// Parses `{ secret = "FILE" }`. An error never quotes a string in its place, which would be the credential itself.
-fn secret(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<String> {
-    let mut table = field.table(problems, SECRET)?;
-    let name = table.take("secret");
-    table.end(problems);
-    let Some(name) = name else {
-        field.refuse(problems, format!("expected {SECRET}"));
-        return None;
-    };
-    name.parsed(problems, "a file name", |name| {
-        secret::check_file(name).map(|()| name.to_owned()).map_err(|_| {
-            "invalid secret name: expected the name of a file in the notify subdirectory of exec.secrets, \
-             without a slash or a leading dot"
-        })
     })
 }

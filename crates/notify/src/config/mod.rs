@@ -1,5 +1,7 @@
 //! Parses the `[notify.NAME]` sections of the cluster configuration.
 
+mod credentials;
+mod endpoint;
 mod method;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -6,6 +6,7 @@ mod plain;
 mod slack;
 #[cfg(test)]
 pub(crate) mod tests;
+mod values;
 
 use proto::notify::Notice;
 use proto::{ClusterId, NodeId, TaskId};
@@ -13,6 +14,7 @@ use serde::Serialize;
 
 pub(crate) use self::plain::one_line;
 pub(crate) use self::slack::chat_capacity;
+use crate::alert;
 
 /// The maximum length of a subject or reason, in bytes.
 const TEXT_BYTES_MAX: usize = 2000;
@@ -30,7 +32,7 @@ pub(crate) struct Message<'a> {
 }
 
 /// One event in a message. See [`Notice`] for the fields.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Entry {
     id: u64,
     event: &'static str,
@@ -45,6 +47,11 @@ pub(crate) struct Entry {
     service: Option<String>,
     link: Option<String>,
     output: Option<String>,
+    /// See [`alert::key`].
+    #[serde(skip)]
+    key: String,
+    #[serde(skip)]
+    resolves: bool,
 }
 
 impl Entry {
@@ -71,6 +78,8 @@ impl Entry {
             service: notice.service.clone(),
             link: base.map(|base| format!("{base}/{page}")),
             output: notice.output.as_deref().map(layout::mark_tail),
+            key: alert::key(notice),
+            resolves: alert::resolves(notice),
         }
     }
 
@@ -83,6 +92,7 @@ impl Entry {
             subject: format!("target {target}"),
             reason: "this message was requested with taskd notify test".to_owned(),
             link: base.map(|base| format!("{base}/")),
+            key: format!("test/{now_ms}"),
             ..Self::default()
         }
     }

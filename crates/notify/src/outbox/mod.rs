@@ -13,9 +13,11 @@ use std::time::Duration;
 use clock::{Instant, WallMs};
 use proto::notify::{Event, Notice};
 
+use crate::alert;
 use crate::config::is_success;
 use crate::message::chat_capacity;
 use crate::target::{Method, Target};
+use crate::template::Template;
 
 /// The delay after the first failure. It doubles with each further one.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
@@ -97,6 +99,9 @@ pub(crate) struct Outbox {
     rejected: BTreeMap<u64, Rejection>,
     /// Whether messages are short, so that only a few notices can be named in each.
     is_chat: bool,
+    is_per_event: bool,
+    /// Whether the latest notice with each key determines the state of an alert.
+    has_keys: bool,
     /// The deferred recipients that were last tried, and the earliest time for the next attempt.
     deferred: (Vec<u32>, Instant),
 }
@@ -114,7 +119,9 @@ impl Outbox {
             not_before,
             failures: 0,
             limit: None,
-            is_chat: matches!(target.method, Method::Slack(_)),
+            is_chat: matches!(target.method, Method::Slack(_)) || target.template().is_some(),
+            is_per_event: target.template().is_some_and(Template::is_per_event),
+            has_keys: target.template().is_some_and(Template::has_key),
             deferred: Default::default(),
             rejected,
         }
@@ -139,17 +146,29 @@ impl Outbox {
                 return Next::Skip(skipped);
             }
         }
-        let (notices, deferred): (Vec<_>, Vec<_>) =
+        let (mut notices, deferred): (Vec<_>, Vec<_>) =
             notices.into_iter().partition(|notice| notice.deferred.is_empty());
         if let Some(next) = self.next_deferred(deferred, now, wall) {
             return next;
+        }
+        if self.has_keys {
+            // A merged notice has the ID of its first event and the time of its last.
+            notices.sort_by_key(|notice| notice.at_ms);
+            // A retry after a later notice would reopen or resolve the alert incorrectly.
+            let outdated: Vec<_> = alert::superseded(&notices)
+                .filter(|it| self.rejected.contains_key(&it.id))
+                .cloned()
+                .collect();
+            if !outdated.is_empty() {
+                return Next::Drop(outdated);
+            }
         }
         let (rejected, ready): (Vec<_>, Vec<_>) =
             notices.into_iter().partition(|notice| self.rejected.contains_key(&notice.id));
         if !ready.is_empty() {
             let mut batch = batch(ready, self.limit);
             if self.is_chat {
-                let capacity = chat_capacity(&batch.notices);
+                let capacity = if self.is_per_event { 1 } else { chat_capacity(&batch.notices) };
                 batch.is_last &= capacity >= batch.notices.len();
                 batch.notices.truncate(capacity);
             }

@@ -4,16 +4,23 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use headers::Header as _;
+use headers::authorization::Credentials as _;
+use headers::{Authorization, Header as _};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
+use hyper::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, PROXY_AUTHORIZATION, RETRY_AFTER,
+    USER_AGENT,
+};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde_json::{Map, Value};
 
-use super::{Failure, Receipt, connect, secrets};
+use super::secrets::Secrets;
+use super::{Failure, Receipt, connect, proxy, status_text};
 use crate::outbox::Cause;
-use crate::target::{Endpoint, Location};
+use crate::target::{Endpoint, Header, Location};
+use crate::template::Template;
 use crate::url::Url;
 
 /// The maximum length of a response body that is reported as an error code, in bytes.
@@ -23,36 +30,45 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The body of a request. A request without one uses GET, and any other uses POST.
 #[derive(Debug)]
-pub(super) enum Body {
+pub(super) enum Body<'a> {
     None,
     Json(String),
     Text(String),
+    /// A template and the values of its placeholders, except for secrets.
+    Template(&'a Template, Map<String, Value>),
 }
 
 pub(super) async fn send(
     endpoint: &Endpoint,
     directory: Option<&Path>,
     ca: Option<&Path>,
-    body: Body,
+    body: Body<'_>,
     now_ms: u64,
 ) -> Result<Receipt, Failure> {
+    let mut secrets = Secrets::new(directory);
     let url = match &endpoint.url {
         Location::Inline(url) => url.clone(),
-        Location::Secret(name) => Url::http(secrets::read(directory, name).await?.trim())
+        Location::Secret(name) => Url::http(secrets.read(name).await?.trim())
             .map_err(|error| format!("secret {name:?}: {error}"))?,
     };
-    let token = match &endpoint.token {
-        Some(name) => Some(secrets::read(directory, name).await?),
-        None => None,
-    };
-    let request =
-        request(&url, token.as_deref(), body).map_err(|error| format!("invalid request: {error}"))?;
-    let stream = TokioIo::new(connect::open(&url, ca).await?.0);
+    secrets.protect(&url.path);
+    let mut request = request(endpoint, &url, body, &mut secrets).await?;
+    let stream = TokioIo::new(match &endpoint.proxy {
+        Some(via) => {
+            let login = basic(via.login.as_ref(), &mut secrets).await?;
+            // In a tunnel, this header would reach the receiver.
+            if let Some(login) = login.clone().filter(|_| !url.tls) {
+                request.headers_mut().insert(PROXY_AUTHORIZATION, login);
+            }
+            proxy::open(&via.url, login.as_ref().and_then(|it| it.to_str().ok()), &url, ca).await?
+        }
+        None => connect::open(&url, ca).await?.0,
+    });
     let broken = |error: hyper::Error| format!("no valid HTTP response: {}", text::with_causes(&error));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(broken)?;
     let mut exchange = pin!(async {
         let response = sender.send_request(request).await.map_err(broken)?;
-        evaluate(response, [url.path.as_str(), token.as_deref().unwrap_or_default()], now_ms).await
+        evaluate(response, &secrets, now_ms).await
     });
     tokio::select! {
         biased;
@@ -62,31 +78,69 @@ pub(super) async fn send(
     }
 }
 
-fn request(url: &Url, token: Option<&str>, body: Body) -> Result<Request<Full<Bytes>>, hyper::http::Error> {
-    let path = url.path.as_str();
+async fn request(
+    endpoint: &Endpoint,
+    url: &Url,
+    body: Body<'_>,
+    secrets: &mut Secrets<'_>,
+) -> Result<Request<Full<Bytes>>, String> {
+    let is_forwarded = endpoint.proxy.is_some() && !url.tls;
+    let uri = if is_forwarded { format!("http://{}{}", url.authority, url.path) } else { url.path.clone() };
+    let post = |content_type: &str| Request::post(uri.as_str()).header(CONTENT_TYPE, content_type);
     let (builder, body) = match body {
-        Body::None => (Request::get(path), String::new()),
-        Body::Json(body) => (Request::post(path).header(CONTENT_TYPE, "application/json"), body),
-        Body::Text(body) => (Request::post(path).header(CONTENT_TYPE, "text/plain; charset=utf-8"), body),
+        Body::None => (Request::get(uri.as_str()), String::new()),
+        Body::Json(body) => (post("application/json"), body),
+        Body::Text(body) => (post("text/plain; charset=utf-8"), body),
+        Body::Template(template, mut values) => {
+            for (placeholder, name) in template.secrets() {
+                values.insert(placeholder.to_owned(), secrets.read(name).await?.into());
+            }
+            (post("application/json"), template.render(&values))
+        }
     };
     let mut builder = builder
         .header(HOST, url.authority.as_str())
         .header(USER_AGENT, concat!("taskd/", env!("CARGO_PKG_VERSION")))
         .header(CONNECTION, "close");
-    if let Some(token) = token {
+    if let Some(name) = &endpoint.token {
+        let token = secrets.read(name).await?;
         builder = builder.header(AUTHORIZATION, format!("Bearer {token}"));
     }
-    builder.body(Full::new(Bytes::from(body)))
+    if let Some(login) = basic(endpoint.login.as_ref(), secrets).await? {
+        builder = builder.header(AUTHORIZATION, login);
+    }
+    let mut request = builder.body(Full::new(Bytes::from(body))).map_err(invalid)?;
+    for (name, value) in &endpoint.headers {
+        let value = match value {
+            Header::Inline(value) => value.clone(),
+            Header::Secret(file) => secrets.read(file).await?,
+        };
+        let name = HeaderName::from_bytes(name.as_bytes()).map_err(invalid)?;
+        request.headers_mut().insert(name, HeaderValue::try_from(value).map_err(invalid)?);
+    }
+    Ok(request)
+}
+
+fn invalid(error: impl std::fmt::Display) -> String {
+    format!("invalid request: {error}")
+}
+
+/// Returns the value of a header for Basic authentication.
+async fn basic(
+    login: Option<&(String, String)>,
+    secrets: &mut Secrets<'_>,
+) -> Result<Option<HeaderValue>, String> {
+    let Some((user, file)) = login else { return Ok(None) };
+    Ok(Some(Authorization::basic(user, &secrets.read(file).await?).0.encode()))
 }
 
 async fn evaluate(
     response: Response<Incoming>,
-    credentials: [&str; 2],
+    secrets: &Secrets<'_>,
     now_ms: u64,
 ) -> Result<Receipt, Failure> {
     let status = response.status();
-    let mut text = format!("HTTP {}", status.as_u16());
-    text.extend(status.canonical_reason().map(|reason| format!(" {reason}")));
+    let mut text = status_text(status);
     if status.is_success() {
         return Ok(Receipt { response: text, warning: None, deferred: Vec::new(), rejection: None });
     }
@@ -101,7 +155,7 @@ async fn evaluate(
     if status.is_redirection() {
         text.push_str(": redirects are not followed; use the final URL");
     } else if let Some(code) = error_code(response.into_body()).await
-        && !credentials.iter().any(|it| !it.is_empty() && (it.contains(&code) || code.contains(it)))
+        && !secrets.overlap(&code)
     {
         text.push_str(&format!(": {code}"));
     }

@@ -2,6 +2,7 @@
 
 mod connect;
 mod http;
+mod proxy;
 mod secrets;
 mod smtp;
 #[cfg(test)]
@@ -58,7 +59,10 @@ pub(crate) async fn deliver(
     let delivery = async {
         let (endpoint, body) = match &target.method {
             Method::Email(mail) => return smtp::send(mail, secrets, ca, message).await,
-            Method::Webhook(endpoint) => (endpoint, Body::Json(message.json())),
+            Method::Webhook(endpoint) => match &endpoint.body {
+                Some(template) => (endpoint, Body::Template(template, message.values())),
+                None => (endpoint, Body::Json(message.json())),
+            },
             Method::Slack(endpoint) => (endpoint, Body::Json(message.slack())),
             Method::Ping(endpoint) if target.route.output => (endpoint, Body::Text(message.plain())),
             Method::Ping(endpoint) => (endpoint, Body::None),
@@ -67,6 +71,16 @@ pub(crate) async fn deliver(
     };
     let timed_out = |_| Err(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs()).into());
     tokio::time::timeout(DELIVERY_TIMEOUT, Box::pin(delivery)).await.unwrap_or_else(timed_out)
+}
+
+/// Describes an HTTP status without the server's own text, which could quote the request.
+fn status_text(status: hyper::StatusCode) -> String {
+    let mut text = format!("HTTP {}", status.as_u16());
+    text.extend(status.canonical_reason().map(|reason| format!(" {reason}")));
+    if status == hyper::StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+        text.push_str("; check proxy_user and proxy_password");
+    }
+    text
 }
 
 /// Runs file I/O on a thread for blocking work.

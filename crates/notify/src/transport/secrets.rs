@@ -15,6 +15,34 @@ const SUBDIRECTORY: &str = "notify";
 /// The maximum size of a secret, in bytes, as for the secrets of commands.
 const BYTES_MAX: usize = 64 * 1024;
 
+/// Reads the secrets of one request, and retains them to keep them out of its errors.
+pub(super) struct Secrets<'a> {
+    directory: Option<&'a Path>,
+    values: Vec<String>,
+}
+
+impl<'a> Secrets<'a> {
+    pub(super) const fn new(directory: Option<&'a Path>) -> Self {
+        Self { directory, values: Vec::new() }
+    }
+
+    pub(super) async fn read(&mut self, name: &str) -> Result<String, String> {
+        let value = read(self.directory, name).await?;
+        self.protect(&value);
+        Ok(value)
+    }
+
+    /// Treats each word of `value` as a secret. A header can have the form `SCHEME KEY`.
+    pub(super) fn protect(&mut self, value: &str) {
+        self.values.extend(value.split_whitespace().map(str::to_owned));
+    }
+
+    /// Returns whether `text` contains a secret or is a part of one.
+    pub(super) fn overlap(&self, text: &str) -> bool {
+        self.values.iter().any(|value| value.contains(text) || text.contains(value.as_str()))
+    }
+}
+
 /// Returns the content of a secret without its final line break.
 pub(super) async fn read(directory: Option<&Path>, name: &str) -> Result<String, String> {
     let Some(directory) = directory else {

@@ -103,6 +103,39 @@ async fn secrets_are_masked_although_they_are_cut_or_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_pagerduty_recipe_resolves_the_alert_of_a_failed_job() {
+    let (mut servers, dir) = (JoinSet::new(), tempfile::tempdir().unwrap());
+    let (address, posts) = serve(&mut servers, http).await;
+    std::fs::create_dir(dir.path().join("notify")).unwrap();
+    std::fs::write(dir.path().join("notify/pagerduty-key"), "swordfish\n").unwrap();
+    let cluster = Cluster::start_with(1, |config| config.set_quoted("exec.secrets", dir.path())).await;
+    let manual = include_str!("../../../../../docs/guides/alert-services.md");
+    let recipe = manual.split("```").find_map(|block| block.strip_prefix("toml\n")).unwrap();
+    let (before, after) = recipe.split_once("https://events.pagerduty.com").unwrap();
+    let job = "[job.check]\nparams.code = 0\nstep.only.command = ['sh', '-c', 'exit $TASKD_PARAM_CODE']";
+    let path = dir.path().join("cluster.toml");
+    std::fs::write(&path, format!("{before}http://{address}{after}{job}")).unwrap();
+    let applied = cluster.cli(&["config", "apply", path.to_str().unwrap()]).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+
+    let commands = [
+        ("job run check --param code=3", "trigger"),
+        ("job run check", "resolve"),
+        ("notify test pagerduty", "trigger"),
+    ];
+    let mut keys = Vec::new();
+    for (command, action) in commands {
+        assert_eq!(cluster.cli(&Vec::from_iter(command.split(' '))).await.code, 0);
+        let event: Value = serde_json::from_str(&message(&posts, keys.len() + 1).await).unwrap();
+        assert!(event["event_action"] == action && event["routing_key"] == "swordfish", "{event}");
+        keys.push(event["dedup_key"].clone());
+    }
+    assert!(keys[0] == keys[1] && keys[1] != keys[2], "{keys:?}");
+    let log = cluster.nodes[0].log();
+    assert!(log.contains("HTTP 500") && !log.contains("swordfish"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failure_and_a_recovery_are_delivered() {
     let mut servers = JoinSet::new();
     let ((webhook, posts), (mailer, mails)) =
