@@ -1,9 +1,8 @@
 //! Roles of callers.
 
-use std::fmt;
-
 /// Rights of a caller. Each role includes the rights of the lower ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// The caller may do nothing.
     Denied,
@@ -13,15 +12,4 @@ pub enum Role {
     Submitter,
     /// The caller may do everything.
     Operator,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Denied => "denied",
-            Self::Reader => "reader",
-            Self::Submitter => "submitter",
-            Self::Operator => "operator",
-        })
-    }
 }

@@ -28,7 +28,10 @@ struct Final(TaskState);
 
 impl Value for Final {
     const LABEL: &'static str = "state";
-    const ALL: &'static [Self] = &[
+}
+
+impl strum::VariantArray for Final {
+    const VARIANTS: &'static [Self] = &[
         Self(TaskState::Succeeded),
         Self(TaskState::Failed),
         Self(TaskState::Cancelled),
@@ -36,38 +39,17 @@ impl Value for Final {
         Self(TaskState::Lost),
         Self(TaskState::Dead),
     ];
-
-    fn name(self) -> &'static str {
-        self.0.as_str()
-    }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Rejected(Rejection);
-
-impl Value for Rejected {
-    const LABEL: &'static str = "reason";
-    const ALL: &'static [Self] = &[
-        Self(Rejection::Invalid),
-        Self(Rejection::Queue),
-        Self(Rejection::Quota),
-        Self(Rejection::Log),
-        Self(Rejection::Busy),
-    ];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self(Rejection::Invalid) => "invalid",
-            Self(Rejection::Queue) => "queue",
-            Self(Rejection::Quota) => "quota",
-            Self(Rejection::Log) => "log",
-            Self(Rejection::Busy) => "busy",
-        }
+impl From<Final> for &'static str {
+    fn from(state: Final) -> Self {
+        state.0.as_str()
     }
 }
 
 /// What became of a schedule's tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 enum TickOutcome {
     Succeeded,
     Failed,
@@ -77,23 +59,13 @@ enum TickOutcome {
 
 impl Value for TickOutcome {
     const LABEL: &'static str = "outcome";
-    const ALL: &'static [Self] = &[Self::Succeeded, Self::Failed, Self::Overlapped, Self::Missed];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Overlapped => "overlapped",
-            Self::Missed => "missed",
-        }
-    }
 }
 
 /// Counters of a leader. Clones count together, over all terms of a node, and the default counts for nobody.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     accepted: Counter,
-    refused: ByValue<Rejected>,
+    refused: ByValue<Rejection>,
     ended: ByName<ByValue<Final>>,
     attempts_failed: ByName<Counter>,
     start_delay: Durations,
@@ -142,7 +114,7 @@ impl Metrics {
     }
 
     pub(crate) fn refused(&self, reason: Rejection, tasks: usize) {
-        self.refused.of(Rejected(reason)).inc_by(tasks as u64);
+        self.refused.of(reason).inc_by(tasks as u64);
     }
 
     /// Counts what has committed.

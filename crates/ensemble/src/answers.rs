@@ -1,6 +1,5 @@
 //! Answers of servers to four-letter words.
 
-use std::fmt;
 use std::time::Duration;
 
 use crate::{Peer, ZooCfg};
@@ -9,7 +8,8 @@ use crate::{Peer, ZooCfg};
 pub const KEEPER: &str = "taskd-keeper";
 
 /// Part that a server has in its ensemble.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Mode {
     /// Leads the ensemble.
     Leader,
@@ -21,18 +21,6 @@ pub enum Mode {
     Standalone,
     /// Has lost the majority, and answers reads only.
     ReadOnly,
-}
-
-impl fmt::Display for Mode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Leader => "leader",
-            Self::Follower => "follower",
-            Self::Observer => "observer",
-            Self::Standalone => "standalone",
-            Self::ReadOnly => "read-only",
-        })
-    }
 }
 
 /// Answer to `srvr`.
@@ -67,14 +55,7 @@ impl Srvr {
         let value = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let serves = || {
             let version = value("Zookeeper version: ")?.split([',', ' ', '-']).next()?;
-            let mode = match value("Mode: ")? {
-                "leader" => Mode::Leader,
-                "follower" => Mode::Follower,
-                "observer" => Mode::Observer,
-                "standalone" => Mode::Standalone,
-                "read-only" => Mode::ReadOnly,
-                _ => return None,
-            };
+            let mode = value("Mode: ")?.parse().ok()?;
             let zxid = u64::from_str_radix(value("Zxid: 0x")?, 16).ok()?;
             let version = version.chars().filter(char::is_ascii_graphic).take(32).collect();
             Some(Self::Serves { version, mode, zxid })

@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 const ANSWER_BYTES_MAX: u64 = 256 * 1024;
 
 /// A question to a server. `4lw.commands.whitelist` says which ones it answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Word {
     /// Version, mode and number of the last write.
     Srvr,
@@ -21,15 +22,6 @@ pub enum Word {
 }
 
 impl Word {
-    /// Returns the word that is sent.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Srvr => "srvr",
-            Self::Conf => "conf",
-            Self::Mntr => "mntr",
-        }
-    }
-
     /// Sends the command, and appends the response to `response` until the server closes the connection.
     ///
     /// # Errors
@@ -39,7 +31,7 @@ impl Word {
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         response: &mut Vec<u8>,
     ) -> io::Result<usize> {
-        stream.write_all(self.name().as_bytes()).await?;
+        stream.write_all(<&str>::from(self).as_bytes()).await?;
         stream.flush().await?;
         stream.take(ANSWER_BYTES_MAX).read_to_end(response).await
     }
@@ -85,18 +77,14 @@ pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<
 
 impl From<io::Error> for Silence {
     fn from(error: io::Error) -> Self {
-        silence(&error)
-    }
-}
-
-fn silence(error: &io::Error) -> Silence {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => Silence::Refused,
-        io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => Silence::NoRoute,
-        io::ErrorKind::TimedOut => Silence::Late,
-        // Errors of the name resolver have no number of the system.
-        _ if error.raw_os_error().is_none() => Silence::UnknownName,
-        _ => Silence::Closed,
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Silence::Refused,
+            io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => Silence::NoRoute,
+            io::ErrorKind::TimedOut => Silence::Late,
+            // Errors of the name resolver have no number of the system.
+            _ if error.raw_os_error().is_none() => Silence::UnknownName,
+            _ => Silence::Closed,
+        }
     }
 }
 

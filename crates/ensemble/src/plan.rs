@@ -140,7 +140,7 @@ impl Plan {
 
     /// Returns the settings that do not depend on the machine, apart from the [timing](Self::timing).
     fn recommended() -> [Setting; 5] {
-        let words = [Word::Srvr, Word::Conf, Word::Mntr].map(Word::name).join(",");
+        let words = [Word::Srvr, Word::Conf, Word::Mntr].map(<&str>::from).join(",");
         [
             setting(
                 "autopurge.purgeInterval",

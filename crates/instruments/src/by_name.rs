@@ -132,7 +132,8 @@ mod tests {
     use super::*;
     use crate::{ByValue, Value};
 
-    #[derive(Clone, Copy, PartialEq)]
+    #[derive(Clone, Copy, PartialEq, strum::IntoStaticStr, strum::VariantArray)]
+    #[strum(serialize_all = "snake_case")]
     enum End {
         Good,
         Bad,
@@ -140,11 +141,6 @@ mod tests {
 
     impl Value for End {
         const LABEL: &'static str = "end";
-        const ALL: &'static [Self] = &[Self::Good, Self::Bad];
-
-        fn name(self) -> &'static str {
-            if self == Self::Good { "good" } else { "bad" }
-        }
     }
 
     #[test]

@@ -7,23 +7,20 @@ use std::sync::Arc;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
+use strum::VariantArray;
 
 use crate::by_name::Series;
 
-/// Label with a fixed set of values.
-pub trait Value: Copy + PartialEq + Send + Sync + 'static {
+/// Label with a fixed set of values, each of which converts to its exported name.
+pub trait Value: VariantArray + Into<&'static str> + Copy + PartialEq + Send + Sync {
     /// Name of the label.
     const LABEL: &'static str;
-    /// Every value.
-    const ALL: &'static [Self];
-
-    /// Returns the value as it is exported.
-    fn name(self) -> &'static str;
 }
 
 /// Counters by a label whose values are known, such as the way in which a task ended. Cheap to clone: clones count together.
+#[derive(Clone)]
 pub struct ByValue<V> {
-    /// One counter for each of [`Value::ALL`], in that order.
+    /// One counter for each of [`VariantArray::VARIANTS`], in that order.
     counters: Arc<[Counter]>,
     values: PhantomData<fn(V)>,
 }
@@ -31,24 +28,18 @@ pub struct ByValue<V> {
 impl<V: Value> ByValue<V> {
     /// Returns the counter for `value`.
     pub fn of(&self, value: V) -> &Counter {
-        let at = V::ALL.iter().position(|known| *known == value).unwrap_or(0);
+        let at = V::VARIANTS.iter().position(|known| *known == value).unwrap_or(0);
         &self.counters[at]
     }
 
     fn iter(&self) -> impl Iterator<Item = (&'static str, &Counter)> {
-        V::ALL.iter().map(|value| value.name()).zip(&*self.counters)
-    }
-}
-
-impl<V> Clone for ByValue<V> {
-    fn clone(&self) -> Self {
-        Self { counters: Arc::clone(&self.counters), values: PhantomData }
+        V::VARIANTS.iter().map(|&value| value.into()).zip(&*self.counters)
     }
 }
 
 impl<V: Value> Default for ByValue<V> {
     fn default() -> Self {
-        Self { counters: V::ALL.iter().map(|_| Counter::default()).collect(), values: PhantomData }
+        Self { counters: V::VARIANTS.iter().map(|_| Counter::default()).collect(), values: PhantomData }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Schedules: tasks that repeat at the ticks of a cron expression.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::ids::label_id;
@@ -114,9 +112,10 @@ pub enum InvalidSchedule {
 }
 
 /// The policy for missed ticks. A tick is missed if no leader processes it within `misfire_grace_ms` of its scheduled time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Misfire {
     /// Creates no tasks for missed ticks.
     Skip,
@@ -127,20 +126,11 @@ pub enum Misfire {
     All,
 }
 
-impl fmt::Display for Misfire {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Skip => "skip",
-            Self::Once => "once",
-            Self::All => "all",
-        })
-    }
-}
-
 /// The policy for a tick that is due before the previous tick's task has finished.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Overlap {
     /// Runs both tasks concurrently.
     #[default]
@@ -149,16 +139,6 @@ pub enum Overlap {
     Forbid,
     /// Cancels the previous task. The new task starts after the previous task's processes have exited.
     Replace,
-}
-
-impl fmt::Display for Overlap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Allow => "allow",
-            Self::Forbid => "forbid",
-            Self::Replace => "replace",
-        })
-    }
 }
 
 /// The schedule and tick that created a task.

@@ -394,43 +394,35 @@ pub struct ServerStatus {
 }
 
 /// The result of probing a server of the coordination service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ServerState {
     /// The server is serving requests.
+    #[strum(to_string = "is serving requests")]
     Serves,
     /// The server is running but not serving requests, because its ensemble has no quorum or the server is partitioned from the
     /// ensemble.
+    #[strum(to_string = "is running but has no quorum")]
     NoQuorum,
     /// The connection was refused: no process is listening on the port.
+    #[strum(to_string = "refuses connections")]
     Refuses,
     /// The server closes connections immediately.
+    #[strum(to_string = "closes connections immediately")]
     Closes,
     /// The server accepts connections but does not respond.
+    #[strum(to_string = "accepts connections but does not respond")]
     Silent,
     /// The host does not respond: it is down, or packets are being dropped.
+    #[strum(to_string = "does not respond")]
     NoAnswer,
     /// The responding node has no route to the server.
+    #[strum(to_string = "is unreachable (no route to host)")]
     NoRoute,
     /// The server's host name cannot be resolved.
+    #[strum(to_string = "cannot be resolved")]
     UnknownName,
-}
-
-/// Formats the state as a phrase to be printed after the server's address.
-impl fmt::Display for ServerState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Serves => "is serving requests",
-            Self::NoQuorum => "is running but has no quorum",
-            Self::Refuses => "refuses connections",
-            Self::Closes => "closes connections immediately",
-            Self::Silent => "accepts connections but does not respond",
-            Self::NoAnswer => "does not respond",
-            Self::NoRoute => "is unreachable (no route to host)",
-            Self::UnknownName => "cannot be resolved",
-        })
-    }
 }
 
 /// The type and version of the coordination service.
@@ -485,17 +477,21 @@ pub enum CoordinationKind {
 }
 
 /// A ZooKeeper limit that restricts the growth of the task log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LogLimit {
     /// A quota limits the task log to less than its configured budget.
+    #[strum(to_string = "a ZooKeeper quota limits the task log to less than its budget")]
     Quota,
     /// A quota currently allows no more znodes, so new tasks are rejected.
+    #[strum(to_string = "a ZooKeeper quota prevents the task log from creating more znodes")]
     QuotaNodes,
     /// A quota is exceeded, so ZooKeeper rejects all writes.
+    #[strum(to_string = "ZooKeeper rejects the leader's writes because a quota is exceeded")]
     QuotaExceeded,
     /// The next segment of the task log exceeds the maximum request size of the servers.
+    #[strum(to_string = "ZooKeeper closes the connection because the leader's write exceeds jute.maxbuffer")]
     RequestBytes,
 }
 
@@ -506,20 +502,6 @@ impl LogLimit {
             Self::Quota | Self::QuotaNodes => false,
             Self::QuotaExceeded | Self::RequestBytes => true,
         }
-    }
-}
-
-/// Formats the effect of the limit as a clause.
-impl fmt::Display for LogLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Quota => "a ZooKeeper quota limits the task log to less than its budget",
-            Self::QuotaNodes => "a ZooKeeper quota prevents the task log from creating more znodes",
-            Self::QuotaExceeded => "ZooKeeper rejects the leader's writes because a quota is exceeded",
-            Self::RequestBytes => {
-                "ZooKeeper closes the connection because the leader's write exceeds jute.maxbuffer"
-            }
-        })
     }
 }
 

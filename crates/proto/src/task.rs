@@ -168,9 +168,10 @@ impl Retries {
 }
 
 /// The policy for a task whose node is lost while the task is running.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum LostPolicy {
     /// Runs the task on another node after its processes are guaranteed to have exited. This is the default.
     #[default]
@@ -179,16 +180,6 @@ pub enum LostPolicy {
     RequeueNow,
     /// Marks the task as [`TaskState::Lost`].
     Fail,
-}
-
-impl fmt::Display for LostPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Requeue => "requeue",
-            Self::RequeueNow => "requeue-now",
-            Self::Fail => "fail",
-        })
-    }
 }
 
 /// The state of a task.

@@ -14,7 +14,8 @@ const KINDS_MAX: usize = 32;
 const ATTEMPT: &[f64] = &[0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0, 14_400.0, 86_400.0];
 
 /// Ends of attempts, as they are counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum End {
     Succeeded,
     Failed,
@@ -26,19 +27,6 @@ pub(crate) enum End {
 
 impl Value for End {
     const LABEL: &'static str = "end";
-    const ALL: &'static [Self] =
-        &[Self::Succeeded, Self::Failed, Self::Signaled, Self::TimedOut, Self::Cancelled, Self::Lost];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Signaled => "signaled",
-            Self::TimedOut => "timed_out",
-            Self::Cancelled => "cancelled",
-            Self::Lost => "lost",
-        }
-    }
 }
 
 impl From<&AttemptEnd> for End {

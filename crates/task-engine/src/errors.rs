@@ -3,7 +3,8 @@
 use proto::api::{ApiError, ApiErrorKind};
 
 /// Reasons why a submitted task was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Rejection {
     /// The task failed validation.
     Invalid,
@@ -15,6 +16,10 @@ pub enum Rejection {
     Log,
     /// ZooKeeper takes no writes, or too many large payloads are being written.
     Busy,
+}
+
+impl instruments::Value for Rejection {
+    const LABEL: &'static str = "reason";
 }
 
 /// Returns the error for an invalid request.

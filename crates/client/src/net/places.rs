@@ -9,7 +9,6 @@
 //! Open connections and handshakes have their own places.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -43,13 +42,16 @@ impl Party {
 pub(super) type Counts = BTreeMap<Party, usize>;
 
 /// Bound that one more connection would exceed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub(super) enum Full {
     /// The user has as many connections as a single user may have.
+    #[strum(to_string = "{max} for user {user}")]
     User { user: u32, max: usize },
     /// The users other than root and the node's own have all places that they get together.
+    #[strum(to_string = "{max} for all users other than root and the node's user")]
     Users { max: usize },
     /// All places are taken.
+    #[strum(to_string = "{max} for this node")]
     All { max: usize },
 }
 
@@ -96,19 +98,6 @@ impl Full {
     /// Tells the peer why its handshake was ended before its hello was read.
     pub(super) fn begun(self) -> String {
         format!("too many pending handshakes (maximum {self}): try again")
-    }
-}
-
-/// Formats the limit and its scope, such as "2 for user 4001".
-impl fmt::Display for Full {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::User { user, max } => write!(f, "{max} for user {user}"),
-            Self::Users { max } => {
-                write!(f, "{max} for all users other than root and the node's user")
-            }
-            Self::All { max } => write!(f, "{max} for this node"),
-        }
     }
 }
 

@@ -8,7 +8,8 @@ use tarpc::RequestName;
 const METHODS_MAX: usize = 64;
 
 /// Results of calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 enum CallResult {
     Done,
     /// The caller may not make the call.
@@ -20,16 +21,6 @@ enum CallResult {
 
 impl Value for CallResult {
     const LABEL: &'static str = "result";
-    const ALL: &'static [Self] = &[Self::Done, Self::Refused, Self::Failed, Self::Unknown];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Done => "done",
-            Self::Refused => "refused",
-            Self::Failed => "failed",
-            Self::Unknown => "unknown",
-        }
-    }
 }
 
 impl From<Option<&ApiError>> for CallResult {

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use client::net::Origin;
 
 /// The listeners of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(crate) enum Entrance {
     /// The port for nodes and for clients that speak RPC.
     Port,
@@ -18,14 +19,6 @@ pub(crate) enum Entrance {
 
 impl Entrance {
     pub(super) const ALL: [Self; 3] = [Self::Port, Self::Socket, Self::Http];
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Port => "port",
-            Self::Socket => "socket",
-            Self::Http => "http",
-        }
-    }
 }
 
 impl From<Origin> for Entrance {

@@ -131,7 +131,7 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
     let right =
         runner.map(|runner| runner.may_run_until().map_or(0.0, |until| until.since(now).as_secs_f64()));
     let listeners =
-        Entrance::ALL.map(|entrance| (entrance.name(), number(sources.connections.count(entrance))));
+        Entrance::ALL.map(|entrance| (entrance.into_str(), number(sources.connections.count(entrance))));
     let stalls = sources.stalls.all();
     let stalls = stalls.map(|stalls| (stalls.component(), stalls.take_longest().as_secs_f64()));
     let vips = published.vips.as_ref().map(|vips| Arc::clone(&vips.view().borrow()));

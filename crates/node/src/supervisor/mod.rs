@@ -124,30 +124,21 @@ enum Returned {
 }
 
 /// The component to which a background task of the supervisor belongs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 enum Part {
+    #[strum(to_string = "embedded keeper")]
     Keeper,
     Runner,
+    #[strum(to_string = "VIP driver")]
     Vips,
     Quorum,
     Dispatcher,
+    #[strum(to_string = "failsafe mode")]
     Failsafe,
     /// No component. The task is a small request whose result is not needed.
+    #[strum(to_string = "background call")]
     Background,
-}
-
-impl Part {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Keeper => "embedded keeper",
-            Self::Runner => "runner",
-            Self::Vips => "VIP driver",
-            Self::Quorum => "quorum",
-            Self::Dispatcher => "dispatcher",
-            Self::Failsafe => "failsafe mode",
-            Self::Background => "background call",
-        }
-    }
 }
 
 /// A requested stop that has not begun yet, because the next leader first reads the task log.

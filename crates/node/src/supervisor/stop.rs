@@ -235,8 +235,8 @@ impl Supervisor {
             Part::Dispatcher => (self.dispatcher.is_at_rest(), &|| self.dispatcher.abort()),
             Part::Failsafe | Part::Background => return,
         };
-        if !at_rest && !stopping.abandoned.contains(&part.name()) {
-            tracing::error!(part = part.name(), "component missed its shutdown deadline; aborting it");
+        if !at_rest && !stopping.abandoned.contains(&part.into_str()) {
+            tracing::error!(part = part.into_str(), "component missed its shutdown deadline; aborting it");
             abort();
             self.abandon(part);
         }
@@ -246,10 +246,10 @@ impl Supervisor {
     /// node takes over their work too early.
     pub(super) fn abandon(&mut self, part: Part) {
         if let Some(stopping) = &mut self.stopping {
-            stopping.abandoned.push(part.name());
+            stopping.abandoned.push(part.into_str());
         }
         if let Slot::Running(quorum) = &self.quorum {
-            quorum.handle().keep_session(format!("the {} did not stop cleanly", part.name()));
+            quorum.handle().keep_session(format!("the {} did not stop cleanly", part.into_str()));
         }
     }
 

@@ -498,7 +498,7 @@ impl Supervisor {
             Part::Background => {}
         }
         if error.is_panic() {
-            self.begin_stop(StopCause::Failed(format!("the {} panicked: {error}", part.name())));
+            self.begin_stop(StopCause::Failed(format!("the {} panicked: {error}", part.into_str())));
             if !matches!(part, Part::Failsafe | Part::Background) {
                 self.abandon(part);
             }
@@ -517,7 +517,7 @@ impl Supervisor {
         if self.stopping.is_none() {
             self.begin_stop(StopCause::Failed(format!(
                 "the {} failed: {}",
-                part.name(),
+                part.into_str(),
                 text::with_causes(failure)
             )));
         }

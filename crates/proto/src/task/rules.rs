@@ -1,7 +1,5 @@
 //! Rules about when a task may start, and what ends it early.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::{QueueKeys, TaskState};
@@ -108,16 +106,19 @@ pub struct Dependency {
 }
 
 /// The outcome that a task requires of a dependency.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, strum::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = DependencyCondition))]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// The dependency must succeed.
     #[default]
+    #[strum(to_string = "succeeds")]
     Success,
     /// The dependency must finish unsuccessfully. This is useful for tasks that clean up after a failure.
+    #[strum(to_string = "fails")]
     Failure,
     /// The dependency must finish, with any outcome.
+    #[strum(to_string = "ends")]
     Always,
 }
 
@@ -129,16 +130,6 @@ impl Condition {
             Self::Failure => state.is_final() && !matches!(state, TaskState::Succeeded),
             Self::Always => state.is_final(),
         }
-    }
-}
-
-impl fmt::Display for Condition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Success => "succeeds",
-            Self::Failure => "fails",
-            Self::Always => "ends",
-        })
     }
 }
 

@@ -2,7 +2,6 @@
 //! filter. The client asks for more with the cursor that it gets.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::str::FromStr;
 
@@ -30,22 +29,15 @@ struct Listed {
 }
 
 /// Last task of a page. The next page starts behind it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum Cursor {
     /// The list is sorted by submission. The value is the task's number in the order of submission.
+    #[strum(to_string = "s{0}")]
     Order(u64),
     /// The list is sorted by the times at which tasks finished. The values are this time, in milliseconds since 1970, and the
     /// task.
+    #[strum(to_string = "e{0}-{1}")]
     End(u64, TaskId),
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Order(order) => write!(f, "s{order}"),
-            Self::End(ms, id) => write!(f, "e{ms}-{id}"),
-        }
-    }
 }
 
 impl FromStr for Cursor {
