@@ -31,7 +31,7 @@ const PURGED_MAX: usize = 65_536;
 
 /// Runners of all known nodes, with indices by which a node for a task is found. A [`Runner`] is changed only through the methods
 /// of this type, so that the indices always agree with it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Fleet {
     list: BTreeMap<NodeId, Runner>,
     /// The entries of `list` that are nodes. The others are workers.
@@ -76,28 +76,7 @@ pub struct Fleet {
 impl Fleet {
     /// Creates an empty fleet. Before `gone_from`, no node counts as having left the cluster.
     pub fn new(epoch: Epoch, fresh: Duration, gone_from: Instant) -> Self {
-        Self {
-            list: BTreeMap::new(),
-            nodes: BTreeSet::new(),
-            free: BTreeSet::new(),
-            drained: BTreeSet::new(),
-            reserved: BTreeMap::new(),
-            carriers: BTreeMap::new(),
-            opened: BTreeSet::new(),
-            renewed: BTreeSet::new(),
-            turns: BTreeSet::new(),
-            kinds: BTreeMap::new(),
-            spread: BTreeMap::new(),
-            outbox_due: BTreeSet::new(),
-            query_due: BTreeSet::new(),
-            gone_due: false,
-            gone_from,
-            epoch,
-            grants_given: 0,
-            fresh,
-            #[cfg(any(test, feature = "testing"))]
-            examined: Default::default(),
-        }
+        Self { gone_from, epoch, fresh, ..Self::default() }
     }
 
     /// Returns a node or worker.
@@ -133,7 +112,7 @@ impl Fleet {
             self.remove(node);
             self.nodes.insert(node.clone());
             let drained = self.drained.contains(node);
-            self.list.insert(node.clone(), Runner { drained, ..Runner::new() });
+            self.list.insert(node.clone(), Runner { drained, ..Runner::default() });
         }
     }
 

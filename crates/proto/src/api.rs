@@ -340,65 +340,47 @@ pub enum Submitted {
 
 /// A filter for listing tasks. A task must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ListFilter {
     /// Matches tasks in this state.
-    #[serde(default)]
     pub state: Option<TaskState>,
     /// Matches tasks in any of these states, or in `state`. Ignored if empty.
-    #[serde(default)]
     pub states: Vec<TaskState>,
     /// Matches tasks of this kind.
-    #[serde(default)]
     pub kind: Option<String>,
     /// Matches tasks whose name contains this string.
-    #[serde(default)]
     pub name: Option<String>,
     /// Matches tasks whose name starts with this prefix.
-    #[serde(default)]
     pub name_prefix: Option<String>,
     /// Matches tasks that ran on this node. Only attempts that are still in the task's record are considered.
-    #[serde(default)]
     pub node: Option<NodeId>,
     /// Matches tasks that require all of these labels.
-    #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// Matches tasks created by this schedule.
-    #[serde(default)]
     pub schedule: Option<ScheduleName>,
     /// Matches the runs of this job.
-    #[serde(default)]
     pub job: Option<JobName>,
     /// Matches the tasks that this run has created for its steps.
-    #[serde(default)]
     pub run: Option<TaskId>,
     /// Matches only tasks that are not steps of a run.
-    #[serde(default)]
     pub without_steps: bool,
     /// Matches only tasks that have not been acknowledged.
-    #[serde(default)]
     pub unacknowledged: bool,
     /// Lists only finished tasks, sorted by finish time, and includes those in the archive. Requires feature level 3. In a bulk
     /// retry, it requires level 4; other bulk operations reject it.
-    #[serde(default)]
     pub history: bool,
     /// Matches tasks accepted at or after this time, in Unix milliseconds.
-    #[serde(default)]
     pub since_ms: Option<u64>,
     /// Matches tasks accepted before this time, in Unix milliseconds.
-    #[serde(default)]
     pub until_ms: Option<u64>,
     /// Matches tasks that finished at or after this time, in Unix milliseconds. If set, the list is sorted by finish time.
-    #[serde(default)]
     pub ended_since_ms: Option<u64>,
     /// Matches tasks that finished before this time, in Unix milliseconds. If set, the list is sorted by finish time.
-    #[serde(default)]
     pub ended_until_ms: Option<u64>,
     /// The cursor from [`TaskPage::next`] of the previous page. Cursors remain valid across task updates and leader changes.
-    #[serde(default)]
     pub after: Option<String>,
     /// The maximum number of tasks to return. The server also limits a page to 1,000 tasks, to the size of one frame, and to the
     /// number of tasks that it scans per request.
-    #[serde(default)]
     pub limit: Option<u32>,
 }
 

@@ -75,25 +75,20 @@ impl fmt::Display for AuditAnswer {
 
 /// A filter for the audit log. An entry must match every condition that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct AuditFilter {
     /// Matches entries written at or after this time, in Unix milliseconds.
-    #[serde(default)]
     pub since_ms: Option<u64>,
     /// Matches entries written before this time, in Unix milliseconds.
-    #[serde(default)]
     pub until_ms: Option<u64>,
     /// Matches entries that refer to this object: the name of a task, node, schedule or service, a task ID, or a task ID prefix
     /// of at least 4 digits.
-    #[serde(default)]
     pub on: Option<String>,
     /// Matches entries for this caller: `user:ada`, or `ada` to match any kind of caller with that name.
-    #[serde(default)]
     pub who: Option<String>,
     /// Matches only denied requests.
-    #[serde(default)]
     pub refused: bool,
     /// The maximum number of entries to return. Defaults to 100 and is capped at [`ENTRIES_MAX`].
-    #[serde(default)]
     pub limit: Option<u32>,
 }
 

@@ -73,18 +73,15 @@ pub const TAIL_BYTES_MAX: usize = 4 * 1024;
 
 /// Information for a command that is not part of its task's specification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct StartContext {
     /// Environment variables, whose names start with `TASKD_`.
-    #[serde(default)]
     pub variables: BTreeMap<String, String>,
     /// The results of the preceding steps as a JSON object, of up to 2 MiB.
-    #[serde(default)]
     pub inputs: Option<String>,
     /// Whether the command can return a result in [`Outcome::result`].
-    #[serde(default)]
     pub wants_result: bool,
     /// Whether the outcome is to include [`Outcome::tail`].
-    #[serde(default)]
     pub wants_tail: bool,
 }
 

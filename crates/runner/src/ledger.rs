@@ -78,7 +78,7 @@ enum Archiving {
 type RetentionKey = (bool, u64);
 
 /// The ended attempts of this node and what is still to be done for each.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Ledger {
     retention: Retention,
     entries: HashMap<AttemptId, Entry, RandomState>,
@@ -108,21 +108,7 @@ struct StoredTotal {
 
 impl Ledger {
     pub(crate) fn new(retention: Retention) -> Self {
-        Self {
-            retention,
-            entries: HashMap::default(),
-            unacknowledged: BTreeMap::new(),
-            next_report: 0,
-            remembered: VecDeque::new(),
-            retained: BTreeMap::new(),
-            totals: [StoredTotal::default(); 2],
-            held: BTreeMap::new(),
-            held_bytes: 0,
-            unacknowledged_bytes: 0,
-            returned_bytes: 0,
-            next_retained: 0,
-            readers: Readers::default(),
-        }
+        Self { retention, ..Self::default() }
     }
 
     /// Adds an ended attempt. `on_disk` is the size of its directory, if it has one.

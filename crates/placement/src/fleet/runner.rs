@@ -14,7 +14,7 @@ use super::workers::Seat;
 use crate::queue::{Label, Need};
 
 /// A node's runner, which is the part of its daemon that runs tasks, as the leader knows it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Runner {
     /// The availability of a worker; `None` for a node.
     pub(super) seat: Option<Seat>,
@@ -71,36 +71,6 @@ pub struct Runner {
 }
 
 impl Runner {
-    pub(super) fn new() -> Self {
-        Self {
-            seat: None,
-            address: String::new(),
-            member: None,
-            incarnation: None,
-            parted: None,
-            capacity: Capacity::default(),
-            labels: Vec::new(),
-            grant: Grant::default(),
-            holds_grant: false,
-            acknowledged: None,
-            hold_until: None,
-            quarantine: Quarantine::default(),
-            revocation: None,
-            drained: false,
-            used: 0,
-            hook_slots_used: 0,
-            outbox: VecDeque::new(),
-            calls: 0,
-            query: BTreeMap::new(),
-            inventory_due: false,
-            is_querying: false,
-            query_at: Instant::default(),
-            forgotten: VecDeque::new(),
-            listed: None,
-            turns_at: None,
-        }
-    }
-
     /// Returns true if the runner could run a task with these requirements, provided that enough of its slots were free.
     pub fn suits(&self, need: &Need) -> bool {
         self.seat.is_some() == need.worker.is_some()

@@ -25,7 +25,7 @@ impl Fleet {
             return false;
         }
         let (incarnation, drained) = (Some(session), self.drained.contains(worker));
-        let runner = Runner { seat: Some(Seat::Absent), incarnation, used, drained, ..Runner::new() };
+        let runner = Runner { seat: Some(Seat::Absent), incarnation, used, drained, ..Runner::default() };
         self.list.insert(worker.clone(), runner);
         true
     }

@@ -11,21 +11,20 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-fn bytes<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_bytes(bytes)
-}
-
+/// The serialized form of [`TaskSpec`]. Tests derive `Deserialize` so that the compiler reports a missing field.
 #[derive(Serialize)]
-struct Spec<'a> {
-    kind: &'a str,
-    #[serde(serialize_with = "bytes", skip_serializing_if = "<[u8]>::is_empty")]
-    payload: &'a [u8],
+#[cfg_attr(test, derive(serde::Deserialize))]
+#[serde(remote = "TaskSpec")]
+struct Spec {
+    kind: String,
+    #[serde(with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    payload: Vec<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    name: &'a Option<String>,
+    name: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     priority: i32,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    labels: &'a BTreeMap<String, String>,
+    labels: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_default")]
     retries: Retries,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,47 +32,18 @@ struct Spec<'a> {
     #[serde(skip_serializing_if = "is_default")]
     on_lost: LostPolicy,
     #[serde(skip_serializing_if = "Option::is_none")]
-    idempotency_key: &'a Option<String>,
+    idempotency_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    rules: Option<&'a Rules>,
+    rules: Option<Box<Rules>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    origin: Option<&'a Origin>,
+    origin: Option<Box<Origin>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    owner: Option<&'a str>,
+    owner: Option<Box<str>>,
 }
 
 /// Leaves out fields with default values, which readers of every release fill in.
 pub fn without_defaults<S: Serializer>(spec: &TaskSpec, to: S) -> Result<S::Ok, S::Error> {
-    // Destructured, so that the compiler reports a new field that is missing here.
-    let TaskSpec {
-        kind,
-        payload,
-        name,
-        priority,
-        labels,
-        retries,
-        run_timeout_ms,
-        on_lost,
-        idempotency_key,
-        rules,
-        origin,
-        owner,
-    } = spec;
-    Spec {
-        kind,
-        payload,
-        name,
-        priority: *priority,
-        labels,
-        retries: *retries,
-        run_timeout_ms: *run_timeout_ms,
-        on_lost: *on_lost,
-        idempotency_key,
-        rules: rules.as_deref(),
-        origin: origin.as_deref(),
-        owner: owner.as_deref(),
-    }
-    .serialize(to)
+    Spec::serialize(spec, to)
 }
 
 /// Writes all fields in formats for people, and otherwise only those that differ from the defaults: a description passes several

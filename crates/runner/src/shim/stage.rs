@@ -51,28 +51,23 @@ const SAID_BYTES_MAX: u64 = 4096;
 
 /// Settings that a process applies to itself before it executes the task's program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Stage {
     /// Control group with the limits of the whole task.
-    #[serde(default)]
     pub(crate) group: Option<Group>,
     /// User and group ids.
-    #[serde(default)]
     pub(crate) identity: Option<(u32, u32)>,
     /// Supplementary groups that replace the daemon's if `identity` is set. Shims of older releases set none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) supplementary_groups: Vec<u32>,
     /// True if the daemon's user enters the working directory, because an operator has chosen the task's user.
-    #[serde(default)]
     pub(crate) trusts_cwd: bool,
-    #[serde(default)]
     pub(crate) umask: Option<u32>,
-    #[serde(default)]
     pub(crate) resources: ResourceLimits,
     /// File in which shims of older releases report that the program cannot be executed.
-    #[serde(default)]
     pub(crate) unfit: PathBuf,
     /// Files whose content becomes the value of an environment variable.
-    #[serde(default, skip_serializing_if = "Wanted::is_empty")]
+    #[serde(skip_serializing_if = "Wanted::is_empty")]
     pub(crate) secrets: Wanted,
 }
 

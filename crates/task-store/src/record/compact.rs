@@ -17,10 +17,13 @@ pub(super) fn steps<S: Serializer>(history: &Option<Box<Steps>>, to: S) -> Resul
     (steps, forgotten).serialize(to)
 }
 
+/// The serialized form of [`Attempt`]. Tests derive `Deserialize` so that the compiler reports a missing field.
 #[derive(Serialize)]
-struct Try<'a> {
+#[cfg_attr(test, derive(serde::Deserialize))]
+#[serde(remote = "Attempt")]
+struct Try {
     number: u32,
-    node: &'a NodeId,
+    node: NodeId,
     incarnation: Incarnation,
     token: FencingToken,
     grant: Grant,
@@ -30,11 +33,11 @@ struct Try<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     ended_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    end: &'a Option<AttemptEnd>,
+    end: Option<AttemptEnd>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    leftovers: &'a Option<Box<Leftovers>>,
+    leftovers: Option<Box<Leftovers>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    usage: &'a Option<Box<Usage>>,
+    usage: Option<Box<Usage>>,
 }
 
 /// An attempt as a list, in the order of [`Attempt`]'s fields.
@@ -53,7 +56,7 @@ type Listed<'a> = (
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Tried<'a> {
-    Named(Try<'a>),
+    Named(#[serde(serialize_with = "Try::serialize")] &'a Attempt),
     Listed(Listed<'a>),
 }
 
@@ -62,46 +65,11 @@ enum Tried<'a> {
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {
-        let Attempt {
-            number,
-            node,
-            incarnation,
-            token,
-            grant,
-            assigned_ms,
-            started_ms,
-            ended_ms,
-            end,
-            leftovers,
-            usage,
-        } = attempt;
-        if names || leftovers.is_some() || usage.is_some() {
-            Tried::Named(Try {
-                number: *number,
-                node,
-                incarnation: *incarnation,
-                token: *token,
-                grant: *grant,
-                assigned_ms: *assigned_ms,
-                started_ms: *started_ms,
-                ended_ms: *ended_ms,
-                end,
-                leftovers,
-                usage,
-            })
-        } else {
-            let token = (token.cluster, token.epoch);
-            Tried::Listed((
-                *number,
-                node,
-                *incarnation,
-                token,
-                *grant,
-                *assigned_ms,
-                *started_ms,
-                *ended_ms,
-                end,
-            ))
+        if names || attempt.leftovers.is_some() || attempt.usage.is_some() {
+            return Tried::Named(attempt);
         }
+        let Attempt { number, incarnation, token, grant, assigned_ms, started_ms, ended_ms, .. } = *attempt;
+        let (node, token, end) = (&attempt.node, (token.cluster, token.epoch), &attempt.end);
+        Tried::Listed((number, node, incarnation, token, grant, assigned_ms, started_ms, ended_ms, end))
     }))
 }
