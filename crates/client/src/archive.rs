@@ -1,10 +1,10 @@
 //! Trends, and the administration of the archive.
 
 use proto::ClusterId;
-use proto::api::Via;
 use proto::archive::{TrendQuery, Trends};
 
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 /// The first release that supports these calls.
 const SINCE: &str = "0.3.0";
@@ -22,17 +22,10 @@ pub trait ArchiveCalls {
 
 impl ArchiveCalls for Client {
     async fn trends(&self, query: TrendQuery) -> Result<Trends, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
-            let query = query.clone();
-            async move { api.trends(context, Via::Client, query).await }
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(trends(query))).await
     }
 
     async fn adopt_archive(&self, cluster: ClusterId) -> Result<(), CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
-            api.adopt_archive(context, Via::Client, cluster).await
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(adopt_archive(cluster))).await
     }
 }

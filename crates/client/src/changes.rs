@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use proto::api::Via;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::change::Changes;
 
 use super::jobs::release_for_filter;
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 /// Time that a bulk order may take. The leader cancels tens of thousands of tasks in a second.
 pub(crate) const BULK_WITHIN: Duration = Duration::from_secs(60);
@@ -20,11 +20,8 @@ impl Client {
     /// Returns an error if the leader or the contacted node runs a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, CallError> {
         let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        self.call_since("0.2.0", TimeLimits::poll(patience), Repeat::Yes, move |api, context| {
-            let after = after.clone();
-            async move { api.changes(context, Via::Client, after, patience_ms).await }
-        })
-        .await
+        self.call_since("0.2.0", TimeLimits::poll(patience), Repeat::Yes, rpc!(changes(after, patience_ms)))
+            .await
     }
 
     /// Cancels or retries all tasks that match a filter. If [`BulkOrder::expect`] is not set, only counts them.
@@ -37,11 +34,7 @@ impl Client {
     /// a release before 0.2.0. See [`CallError`] for other errors.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
         let since = release_for_filter(&order.filter, "0.2.0");
-        self.call_since(since, TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
-            let order = order.clone();
-            async move { api.bulk(context, Via::Client, order).await }
-        })
-        .await
+        self.call_since(since, TimeLimits::poll(BULK_WITHIN), repeatable(&order), rpc!(bulk(order))).await
     }
 
     /// Like [`bulk`](Self::bulk), but retries tasks in the same way as
@@ -50,10 +43,12 @@ impl Client {
     /// # Errors
     /// Returns the same errors as `bulk`, and also fails if the leader or the contacted node runs a release before 0.3.0.
     pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, CallError> {
-        self.call_since("0.3.0", TimeLimits::poll(BULK_WITHIN), repeatable(&order), move |api, context| {
-            let order = order.clone();
-            async move { api.bulk_ignoring_dependencies(context, Via::Client, order).await }
-        })
+        self.call_since(
+            "0.3.0",
+            TimeLimits::poll(BULK_WITHIN),
+            repeatable(&order),
+            rpc!(bulk_ignoring_dependencies(order)),
+        )
         .await
     }
 }

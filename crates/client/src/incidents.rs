@@ -1,12 +1,12 @@
 //! Paused kinds and failure groups. All calls fail if the leader or the contacted node runs a release before 0.4.0.
 
-use proto::api::Via;
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::failures::{FailureList, GroupScope};
 use proto::operate::{OperateDone, Said};
 
 use super::changes::{BULK_WITHIN, repeatable};
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 const SINCE: &str = "0.4.0";
 
@@ -15,9 +15,12 @@ const SINCE: &str = "0.4.0";
 /// # Errors
 /// See [`CallError`].
 pub async fn pause_kind(client: &Client, kind: &str, pause: Option<&Said>) -> Result<OperateDone, CallError> {
-    let call = client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
-        api.pause_kind(context, Via::Client, kind.to_owned(), pause.cloned()).await
-    });
+    let call = client.call_since(
+        SINCE,
+        TimeLimits::short(),
+        Repeat::Yes,
+        rpc!(pause_kind(kind.to_owned(), pause.cloned())),
+    );
     call.await
 }
 
@@ -26,9 +29,8 @@ pub async fn pause_kind(client: &Client, kind: &str, pause: Option<&Said>) -> Re
 /// # Errors
 /// See [`CallError`].
 pub async fn failures(client: &Client, kind: Option<&str>) -> Result<FailureList, CallError> {
-    let call = client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
-        api.failures(context, Via::Client, kind.map(str::to_owned)).await
-    });
+    let call =
+        client.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(failures(kind.map(str::to_owned))));
     call.await
 }
 
@@ -42,8 +44,7 @@ pub async fn bulk_group(
     scope: &GroupScope,
 ) -> Result<BulkDone, CallError> {
     let limits = TimeLimits::poll(BULK_WITHIN);
-    let call = client.call_since(SINCE, limits, repeatable(order), |api, context| async move {
-        api.bulk_group(context, Via::Client, order.clone(), scope.clone()).await
-    });
+    let call =
+        client.call_since(SINCE, limits, repeatable(order), rpc!(bulk_group(order.clone(), scope.clone())));
     call.await
 }

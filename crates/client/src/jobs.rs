@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use proto::api::{ListFilter, Via};
+use proto::api::ListFilter;
 use proto::job::{JobList, JobName, RunQuery, RunView};
 use proto::notify::TargetStatus;
 use proto::operate::Said;
 use proto::task::TaskView;
 
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 /// The first release that supports these calls.
 const SINCE: &str = "0.3.0";
@@ -38,41 +39,28 @@ pub trait JobCalls {
 
 impl JobCalls for Client {
     async fn jobs(&self, name: Option<JobName>) -> Result<JobList, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
-            let name = name.clone();
-            async move { api.jobs(context, Via::Client, name).await }
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(jobs(name))).await
     }
 
     async fn run(&self, id: &str, query: RunQuery) -> Result<RunView, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
-            let (id, query) = (id.to_owned(), query.clone());
-            async move { api.run(context, Via::Client, id, query).await }
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(run(id.to_owned(), query))).await
     }
 
     async fn acknowledge(&self, id: &str, said: Said) -> Result<TaskView, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| {
-            let (id, said) = (id.to_owned(), said.clone());
-            async move { api.acknowledge(context, Via::Client, id, said).await }
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(acknowledge(id.to_owned(), said))).await
     }
 
     async fn notify_targets(&self) -> Result<Vec<TargetStatus>, CallError> {
-        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, |api, context| async move {
-            api.notify_targets(context, Via::Client).await
-        })
-        .await
+        self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(notify_targets())).await
     }
 
     async fn notify_test(&self, target: &str) -> Result<String, CallError> {
-        self.call_since(SINCE, TimeLimits::poll(DELIVERY_WITHIN), Repeat::No, |api, context| {
-            let target = target.to_owned();
-            async move { api.notify_test(context, Via::Client, target).await }
-        })
+        self.call_since(
+            SINCE,
+            TimeLimits::poll(DELIVERY_WITHIN),
+            Repeat::No,
+            rpc!(notify_test(target.to_owned())),
+        )
         .await
     }
 }

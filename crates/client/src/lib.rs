@@ -14,6 +14,7 @@ mod command;
 mod handle;
 mod jobs;
 mod operate;
+mod rpc;
 mod schedules;
 mod submit;
 mod task;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use proto::api::{ApiClient, ApiError, ApiErrorKind, ListFilter, TaskPage, Via, Why};
+use proto::api::{ApiClient, ApiError, ApiErrorKind, ListFilter, TaskPage, Why};
 use proto::level::is_older;
 use proto::runner::OutputChunk;
 use proto::status::ClusterStatus;
@@ -204,12 +205,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn show(&self, id: &str) -> Result<TaskView, CallError> {
-        self.about(
-            id,
-            Repeat::Yes,
-            |api, context, id| async move { api.show(context, Via::Client, id).await },
-        )
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(show(id.to_owned()))).await
     }
 
     /// Lists tasks, newest first, without payloads.
@@ -218,11 +214,7 @@ impl Client {
     /// See [`CallError`].
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, CallError> {
         let since = jobs::release_for_filter(&filter, "");
-        self.call_since(since, TimeLimits::short(), Repeat::Yes, move |api, context| {
-            let filter = filter.clone();
-            async move { api.list(context, Via::Client, filter).await }
-        })
-        .await
+        self.call_since(since, TimeLimits::short(), Repeat::Yes, rpc!(list(filter))).await
     }
 
     /// Explains why a task is in its current state.
@@ -230,8 +222,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn why(&self, id: &str) -> Result<Why, CallError> {
-        self.about(id, Repeat::Yes, |api, context, id| async move { api.why(context, Via::Client, id).await })
-            .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(why(id.to_owned()))).await
     }
 
     /// Requests cancellation of a task. Its processes may keep running briefly, and the task becomes cancelled only after they
@@ -240,12 +231,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn cancel(&self, id: &str) -> Result<TaskView, CallError> {
-        self.about(
-            id,
-            Repeat::Yes,
-            |api, context, id| async move { api.cancel(context, Via::Client, id).await },
-        )
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(cancel(id.to_owned()))).await
     }
 
     /// Requeues a task that finished unsuccessfully.
@@ -253,12 +239,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn retry(&self, id: &str) -> Result<TaskView, CallError> {
-        self.about(
-            id,
-            Repeat::No,
-            |api, context, id| async move { api.retry(context, Via::Client, id).await },
-        )
-        .await
+        self.call(TimeLimits::short(), Repeat::No, rpc!(retry(id.to_owned()))).await
     }
 
     /// Requeues a task that finished unsuccessfully, along with the tasks that were cancelled because they depended on it.
@@ -267,10 +248,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn retry_with_dependents(&self, id: &str) -> Result<Vec<TaskId>, CallError> {
-        self.about(id, Repeat::No, |api, context, id| async move {
-            api.retry_with_dependents(context, Via::Client, id).await
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::No, rpc!(retry_with_dependents(id.to_owned()))).await
     }
 
     /// Requeues a task even if its dependencies finished with results that do not allow it to run. Returns the ID of the task,
@@ -283,9 +261,12 @@ impl Client {
         id: &str,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>, CallError> {
-        self.call_since("0.3.0", TimeLimits::short(), Repeat::No, |api, context| async move {
-            api.retry_ignoring_dependencies(context, Via::Client, id.to_owned(), with_dependents).await
-        })
+        self.call_since(
+            "0.3.0",
+            TimeLimits::short(),
+            Repeat::No,
+            rpc!(retry_ignoring_dependencies(id.to_owned(), with_dependents)),
+        )
         .await
     }
 
@@ -300,11 +281,7 @@ impl Client {
         patience: Duration,
     ) -> Result<Vec<TaskView>, CallError> {
         let patience_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
-        self.call(TimeLimits::poll(patience), Repeat::Yes, move |api, context| {
-            let tasks = tasks.clone();
-            async move { api.watch(context, Via::Client, tasks, patience_ms).await }
-        })
-        .await
+        self.call(TimeLimits::poll(patience), Repeat::Yes, rpc!(watch(tasks, patience_ms))).await
     }
 
     /// Reads up to `bytes_max` bytes of an attempt's output, starting at `offset`. Attempt 0 selects the latest attempt.
@@ -318,10 +295,8 @@ impl Client {
         offset: u64,
         bytes_max: u32,
     ) -> Result<OutputChunk, CallError> {
-        self.about(id, Repeat::Yes, move |api, context, id| async move {
-            api.output(context, Via::Client, id, attempt, offset, bytes_max).await
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(output(id.to_owned(), attempt, offset, bytes_max)))
+            .await
     }
 
     /// Returns the status of the cluster, as observed by one node.
@@ -329,10 +304,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, |api, context| async move {
-            api.status(context, Via::Client).await
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(status())).await
     }
 
     /// Transfers leadership to the node `to`, or to the next candidate if `to` is `None`. Returns the new leader.
@@ -340,11 +312,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn handover(&self, to: Option<NodeId>) -> Result<NodeId, CallError> {
-        self.call(TimeLimits::short(), Repeat::No, move |api, context| {
-            let to = to.clone();
-            async move { api.handover(context, Via::Client, to).await }
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::No, rpc!(handover(to))).await
     }
 
     /// Sets the election priority of a node. The candidate with the highest priority is elected.
@@ -352,23 +320,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn set_priority(&self, node: NodeId, priority: i32) -> Result<(), CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, move |api, context| {
-            let node = node.clone();
-            async move { api.set_priority(context, Via::Client, node, priority).await }
-        })
-        .await
-    }
-
-    async fn about<T, F>(
-        &self,
-        id: &str,
-        repeat: Repeat,
-        make: impl Fn(ApiClient, Context, String) -> F,
-    ) -> Result<T, CallError>
-    where
-        F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
-    {
-        self.call(TimeLimits::short(), repeat, |api, context| make(api, context, id.to_owned())).await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(set_priority(node, priority))).await
     }
 
     /// Sends a request to any node that can be reached. If the answer is lost and `repeat` permits it, sends the request again
@@ -377,7 +329,7 @@ impl Client {
         &self,
         patience: TimeLimits,
         repeat: Repeat,
-        make: impl Fn(ApiClient, Context) -> F,
+        make: impl FnOnce(ApiClient, Context) -> F + Clone,
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
@@ -392,7 +344,7 @@ impl Client {
         since: &str,
         patience: TimeLimits,
         repeat: Repeat,
-        make: impl Fn(ApiClient, Context) -> F,
+        make: impl FnOnce(ApiClient, Context) -> F + Clone,
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<Result<T, ApiError>, RpcError>>,
@@ -437,7 +389,7 @@ impl Client {
             context.deadline = by.into_std();
             // tarpc enforces the deadline only once it has written the request. A request would wait for ever behind a full
             // socket, or if it was queued just as the connection ended.
-            let response = tokio::time::timeout_at(by, Box::pin(make(api, context))).await;
+            let response = tokio::time::timeout_at(by, Box::pin(make.clone()(api, context))).await;
             let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
             if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
                 // This node may be the only one that is cut off from the leader or from ZooKeeper.

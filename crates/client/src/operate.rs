@@ -1,12 +1,12 @@
 //! Operators' orders: drained nodes, pauses, quotas, and the end of an upgrade.
 
 use proto::NodeId;
-use proto::api::Via;
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::rollback::{AcceptRollback, RollbackAccepted};
 
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 impl Client {
     /// Executes an administrative command, such as pausing the cluster or draining a node. Commands are idempotent and are
@@ -15,11 +15,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn operate(&self, order: OperateOrder) -> Result<OperateDone, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, |api, context| {
-            let order = order.clone();
-            async move { api.operate(context, Via::Client, order).await }
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(operate(order))).await
     }
 
     /// Finishes an upgrade once all nodes run the new release. Afterward, the cluster can use the new features and nodes can no
@@ -33,11 +29,7 @@ impl Client {
     /// [`CallError`] for other errors.
     pub async fn finish_upgrade(&self, without: Vec<NodeId>) -> Result<UpgradeFinished, CallError> {
         let order = FinishUpgrade { without };
-        self.call_since("0.2.0", TimeLimits::short(), Repeat::Yes, |api, context| {
-            let order = order.clone();
-            async move { api.finish_upgrade(context, Via::Client, order).await }
-        })
-        .await
+        self.call_since("0.2.0", TimeLimits::short(), Repeat::Yes, rpc!(finish_upgrade(order))).await
     }
 
     /// Accepts the data loss caused by a rollback of the coordination service to an older state.
@@ -49,11 +41,7 @@ impl Client {
     /// Returns an error if the contacted node cannot reach the coordination service or runs a release before 0.3.0. See
     /// [`CallError`] for other errors.
     pub async fn accept_rollback(&self, request: AcceptRollback) -> Result<RollbackAccepted, CallError> {
-        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
-            let request = request.clone();
-            async move { api.accept_rollback(context, Via::Client, request).await }
-        })
-        .await
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, rpc!(accept_rollback(request))).await
     }
 
     /// Removes an absent node from the cluster's list of known nodes.
@@ -62,11 +50,7 @@ impl Client {
     /// Returns an error if the node is unknown or still a member, or if the contacted node runs a release before 0.2.0. See
     /// [`CallError`] for other errors.
     pub async fn forget_node(&self, node: NodeId) -> Result<(), CallError> {
-        self.call_since("0.2.0", TimeLimits::short(), Repeat::No, |api, context| {
-            let node = node.clone();
-            async move { api.forget_node(context, Via::Client, node).await }
-        })
-        .await
+        self.call_since("0.2.0", TimeLimits::short(), Repeat::No, rpc!(forget_node(node))).await
     }
 
     /// Abandons all unfinished attempts on a node without waiting for its fence, releasing their tasks and locks.
@@ -79,11 +63,7 @@ impl Client {
     /// Returns an error if the node is unknown, if it is a member or is sending heartbeats and has no such attempts, or if the
     /// leader runs a release before 0.3.0. See [`CallError`] for other errors.
     pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, CallError> {
-        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| {
-            let node = node.clone();
-            async move { api.release_node(context, Via::Client, node).await }
-        })
-        .await
+        self.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, rpc!(release_node(node))).await
     }
 
     /// Returns the cluster's administrative settings, such as a pause, and the list of nodes.
@@ -91,9 +71,6 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn operations(&self) -> Result<Operations, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, |api, context| async move {
-            api.operations(context, Via::Client).await
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(operations())).await
     }
 }

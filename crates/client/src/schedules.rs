@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use proto::ScheduleId;
-use proto::api::Via;
 use proto::level;
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
 };
 
 use super::{CallError, Client, Handle, Repeat, Task, TimeLimits, draw_id};
+use crate::rpc;
 
 /// A schedule to be added to a cluster.
 ///
@@ -96,11 +96,7 @@ impl Client {
             ScheduleOrder::Add { spec, .. } => crate::workers::release_of(level::of_schedule(spec)),
             _ => "",
         };
-        self.call_since(since, TimeLimits::short(), repeat, |api, context| {
-            let order = order.clone();
-            async move { api.schedule_order(context, Via::Client, order).await }
-        })
-        .await
+        self.call_since(since, TimeLimits::short(), repeat, rpc!(schedule_order(order))).await
     }
 
     /// Returns the schedule with the given name.
@@ -108,11 +104,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`].
     pub async fn schedule(&self, name: &ScheduleName) -> Result<ScheduleView, CallError> {
-        self.call(TimeLimits::short(), Repeat::Yes, |api, context| {
-            let name = name.clone();
-            async move { api.schedule(context, Via::Client, name).await }
-        })
-        .await
+        self.call(TimeLimits::short(), Repeat::Yes, rpc!(schedule(name.clone()))).await
     }
 
     /// Returns every schedule, sorted by name, without payloads.
@@ -123,12 +115,7 @@ impl Client {
         let mut schedules: Vec<ScheduleView> = Vec::new();
         loop {
             let after = schedules.last().map(|last| last.name.clone());
-            let page = self
-                .call(TimeLimits::short(), Repeat::Yes, |api, context| {
-                    let after = after.clone();
-                    async move { api.schedules(context, Via::Client, after).await }
-                })
-                .await?;
+            let page = self.call(TimeLimits::short(), Repeat::Yes, rpc!(schedules(after))).await?;
             if page.schedules.is_empty() {
                 return Ok(schedules);
             }

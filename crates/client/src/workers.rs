@@ -1,19 +1,17 @@
 //! External workers.
 
-use proto::api::Via;
 use proto::task::TaskSpec;
 use proto::worker::WorkerList;
 
 use super::{CallError, Client, Repeat, TimeLimits};
+use crate::rpc;
 
 /// Lists the workers and the backlog of each kind.
 ///
 /// # Errors
 /// Returns an error if the leader or the contacted node runs a release before 0.3.0. See [`CallError`] for other errors.
 pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
-    let call = client.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, |api, context| async move {
-        api.workers(context, Via::Client).await
-    });
+    let call = client.call_since("0.3.0", TimeLimits::short(), Repeat::Yes, rpc!(workers()));
     call.await
 }
 

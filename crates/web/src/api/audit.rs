@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::routing::get;
-use proto::api::Via;
+use client::rpc;
 use proto::audit::AuditFilter;
 use serde::Deserialize;
 
@@ -45,8 +45,6 @@ struct Query {
 async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     let Query { since_ms, until_ms, on, who, refused: Flag(refused), limit } = query;
     let filter = AuditFilter { since_ms, until_ms, on, who, refused, limit };
-    let page = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.audit(context, Via::Client, filter).await })
-        .await?;
+    let page = visitor.ask(READ_WITHIN, rpc!(audit(filter))).await?;
     Ok(Shown::new(&page))
 }

@@ -2,8 +2,9 @@
 
 use axum::Router;
 use axum::routing::{get, post};
+use client::rpc;
 use proto::NodeId;
-use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::{OperateOrder, Said};
 use serde::{Deserialize, Serialize};
 
@@ -27,9 +28,7 @@ pub(super) fn routes() -> Router {
     responses((status = 200, description = "The cluster status", body = proto::status::ClusterStatus)),
 ))]
 async fn status(visitor: Visitor) -> Answer<Shown> {
-    let status = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.status(context, Via::Client).await })
-        .await?;
+    let status = visitor.ask(READ_WITHIN, rpc!(status())).await?;
     Ok(Shown::new(&status))
 }
 
@@ -78,9 +77,7 @@ async fn resume(visitor: Visitor, Body(Nothing {}): Body<Nothing>) -> Answer<Sho
 }
 
 pub(super) async fn operate(visitor: &Visitor, order: OperateOrder) -> Answer<Shown> {
-    let done = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.operate(context, Via::Client, order).await })
-        .await?;
+    let done = visitor.ask(WRITE_WITHIN, rpc!(operate(order))).await?;
     Ok(Shown::new(&done))
 }
 
@@ -110,9 +107,7 @@ struct Leader {
 ))]
 async fn handover(visitor: Visitor, Body(Handover { to }): Body<Handover>) -> Answer<Shown> {
     let asked = to.clone();
-    let leader = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.handover(context, Via::Client, asked).await })
-        .await?;
+    let leader = visitor.ask(WRITE_WITHIN, rpc!(handover(asked))).await?;
     match to.filter(|to| *to != leader) {
         Some(to) => {
             let message = format!("leadership was not transferred to {to}; the leader is {leader}");

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use proto::api::Via;
+use client::rpc;
 use proto::config::ConfigChange;
 use serde::Deserialize;
 
@@ -41,12 +41,7 @@ struct Query {
     ),
 ))]
 async fn show(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<impl IntoResponse> {
-    let config = visitor
-        .ask(
-            READ_WITHIN,
-            |api, context| async move { api.config_get(context, Via::Client, query.revision).await },
-        )
-        .await?;
+    let config = visitor.ask(READ_WITHIN, rpc!(config_get(query.revision))).await?;
     Ok(([(header::ETAG, format!("\"{}\"", config.revision))], config.text))
 }
 
@@ -91,12 +86,7 @@ async fn apply(
     let expected = headers.get(header::IF_MATCH).map(|tag| tag.to_str().unwrap_or("?")).map(revision);
     let expected = expected.transpose()?.flatten();
     let change = ConfigChange { text, expected, dry_run, ..ConfigChange::default() };
-    let applied = visitor
-        .ask(
-            WRITE_WITHIN,
-            |api, context| async move { api.config_change(context, Via::Client, change).await },
-        )
-        .await?;
+    let applied = visitor.ask(WRITE_WITHIN, rpc!(config_change(change))).await?;
     Ok(Shown::new(&applied))
 }
 

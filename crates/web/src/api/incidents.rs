@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::routing::{get, post};
-use proto::api::Via;
+use client::rpc;
 use proto::failures::GroupAction;
 use proto::operate::Said;
 use serde::Deserialize;
@@ -55,9 +55,7 @@ async fn resume(
 }
 
 async fn set_pause(visitor: &Visitor, kind: String, pause: Option<Said>) -> Answer<Shown> {
-    let done = visitor.ask(WRITE_WITHIN, |api, context| async move {
-        api.pause_kind(context, Via::Client, kind, pause).await
-    });
+    let done = visitor.ask(WRITE_WITHIN, rpc!(pause_kind(kind, pause)));
     Ok(Shown::new(&done.await?))
 }
 
@@ -77,8 +75,7 @@ struct FailureQuery {
     responses((status = 200, description = "The largest groups", body = proto::failures::FailureList)),
 ))]
 async fn list(visitor: Visitor, Asked(FailureQuery { kind }): Asked<FailureQuery>) -> Answer<Shown> {
-    let list = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.failures(context, Via::Client, kind).await });
+    let list = visitor.ask(READ_WITHIN, rpc!(failures(kind)));
     Ok(Shown::new(&list.await?))
 }
 
@@ -120,8 +117,6 @@ async fn bulk(visitor: Visitor, Body(request): Body<GroupRequest>) -> Answer<Sho
     let (mut order, scope) = action.request(group.parse().map_err(Problem::invalid)?, reason);
     (order.expect, order.as_of_ms) = (expect, as_of_ms);
     (order.filter.history, order.filter.after) = (history, cursor);
-    let done = visitor.ask(BULK_WITHIN, |api, context| async move {
-        api.bulk_group(context, Via::Client, order, scope).await
-    });
+    let done = visitor.ask(BULK_WITHIN, rpc!(bulk_group(order, scope)));
     Ok(Shown::new(&done.await?))
 }

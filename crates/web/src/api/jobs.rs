@@ -6,9 +6,9 @@ use axum::Router;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, post};
-use client::draw_id;
+use client::{draw_id, rpc};
 use proto::TaskId;
-use proto::api::{Submission, Via};
+use proto::api::Submission;
 use proto::job::{self, JobList, JobName, RunQuery};
 use proto::task::{Rules, TaskSpec};
 use serde::Deserialize;
@@ -50,7 +50,7 @@ async fn show(visitor: Visitor, Named(name): Named<JobName>) -> Answer<Shown> {
 }
 
 async fn jobs(visitor: &Visitor, name: Option<JobName>) -> Answer<JobList> {
-    visitor.ask(READ_WITHIN, |api, context| async move { api.jobs(context, Via::Client, name).await }).await
+    visitor.ask(READ_WITHIN, rpc!(jobs(name))).await
 }
 
 /// The parameters and the identity of a new run.
@@ -165,9 +165,7 @@ struct Query {
 ))]
 async fn run(visitor: Visitor, Named(id): Named<String>, Asked(query): Asked<Query>) -> Answer<Shown> {
     let query = RunQuery { step: query.step, offset: query.offset };
-    let run = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.run(context, Via::Client, id, query).await })
-        .await?;
+    let run = visitor.ask(READ_WITHIN, rpc!(run(id, query))).await?;
     Ok(Shown::new(&run))
 }
 

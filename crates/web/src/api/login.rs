@@ -4,8 +4,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use client::rpc;
 use proto::ClusterId;
-use proto::api::Via;
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown};
@@ -54,11 +54,7 @@ struct Me {
 ))]
 async fn me(visitor: Visitor) -> Shown {
     let cluster = match visitor.may_look() {
-        Ok(()) => visitor
-            .ask(READ_WITHIN, |api, context| async move { api.status(context, Via::Client).await })
-            .await
-            .ok()
-            .and_then(|status| status.cluster),
+        Ok(()) => visitor.ask(READ_WITHIN, rpc!(status())).await.ok().and_then(|status| status.cluster),
         // The audit log would have a refusal for everybody who only wants to know.
         Err(_) => None,
     };

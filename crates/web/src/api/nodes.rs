@@ -2,8 +2,8 @@
 
 use axum::Router;
 use axum::routing::{get, post};
+use client::rpc;
 use proto::NodeId;
-use proto::api::Via;
 use proto::operate::{NodeView, OperateOrder, Said};
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +38,7 @@ struct Nodes {
     responses((status = 200, description = "The nodes", body = Nodes)),
 ))]
 async fn list(visitor: Visitor) -> Answer<Shown> {
-    let now = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.operations(context, Via::Client).await })
-        .await?;
+    let now = visitor.ask(READ_WITHIN, rpc!(operations())).await?;
     Ok(Shown::new(&Nodes { paused: now.paused, nodes: now.nodes }))
 }
 
@@ -123,8 +121,6 @@ async fn release(
     Named(node): Named<NodeId>,
     Body(Nothing {}): Body<Nothing>,
 ) -> Answer<Shown> {
-    let released = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.release_node(context, Via::Client, node).await })
-        .await?;
+    let released = visitor.ask(WRITE_WITHIN, rpc!(release_node(node))).await?;
     Ok(Shown::new(&released))
 }

@@ -2,9 +2,8 @@
 
 use axum::Router;
 use axum::routing::{get, post};
-use client::{draw_id, draw_schedule_id};
+use client::{draw_id, draw_schedule_id, rpc};
 use proto::TaskId;
-use proto::api::Via;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
 use serde::{Deserialize, Serialize};
 
@@ -49,12 +48,7 @@ struct Schedules {
 ))]
 async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     let first = query.cursor.is_none();
-    let page = visitor
-        .ask(
-            READ_WITHIN,
-            |api, context| async move { api.schedules(context, Via::Client, query.cursor).await },
-        )
-        .await?;
+    let page = visitor.ask(READ_WITHIN, rpc!(schedules(query.cursor))).await?;
     // Only the first page tells whether it has all.
     let complete = first && page.schedules.len() as u64 >= page.total;
     let next = page.schedules.last().filter(|_| !complete).map(|last| last.name.clone());
@@ -69,9 +63,7 @@ async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     responses((status = 200, description = "The schedule", body = ScheduleView)),
 ))]
 async fn show(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
-    let schedule = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.schedule(context, Via::Client, name).await })
-        .await?;
+    let schedule = visitor.ask(READ_WITHIN, rpc!(schedule(name))).await?;
     Ok(Shown::new(&schedule))
 }
 
@@ -151,12 +143,7 @@ async fn change(visitor: &Visitor, order: ScheduleOrder) -> Answer<Shown> {
 }
 
 async fn ask(visitor: &Visitor, order: ScheduleOrder) -> Answer<ScheduleDone> {
-    visitor
-        .ask(
-            WRITE_WITHIN,
-            |api, context| async move { api.schedule_order(context, Via::Client, order).await },
-        )
-        .await
+    visitor.ask(WRITE_WITHIN, rpc!(schedule_order(order))).await
 }
 
 /// Options for triggering a schedule.

@@ -6,8 +6,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use client::rpc;
 use proto::TaskId;
-use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Via};
+use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use serde::Serialize;
 use task_spec::graph;
 
@@ -168,15 +169,11 @@ pub(super) async fn alone(visitor: &Visitor, task: Checked) -> Answer<Response> 
 async fn submit(visitor: &Visitor, tasks: Vec<Submission>) -> Answer<(Vec<Submitted>, Vec<Option<bool>>)> {
     let has_keys = tasks.iter().any(|task| task.spec.idempotency_key.is_some());
     let copy = if has_keys { tasks.clone() } else { Vec::new() };
-    let answers = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.submit(context, Via::Client, tasks).await })
-        .await?;
+    let answers = visitor.ask(WRITE_WITHIN, rpc!(submit(tasks))).await?;
     let mut differs = vec![None; answers.len()];
     let (indices, tasks) = client::compare::repeated(copy, &answers);
     if !tasks.is_empty() {
-        let compared = visitor.ask(COMPARE_WITHIN, |api, context| async move {
-            api.compare_tasks(context, Via::Client, tasks).await
-        });
+        let compared = visitor.ask(COMPARE_WITHIN, rpc!(compare_tasks(tasks)));
         for (index, result) in indices.into_iter().zip(compared.await.unwrap_or_default()) {
             differs[index] = result;
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::{get, post};
+use client::rpc;
 use proto::api::{ListFilter, Via};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
@@ -124,12 +125,7 @@ impl From<Conditions> for ListFilter {
     responses((status = 200, description = "A page of tasks", body = proto::api::TaskPage)),
 ))]
 async fn list(visitor: Visitor, Asked(conditions): Asked<Conditions>) -> Answer<Shown> {
-    let page = visitor
-        .ask(
-            READ_WITHIN,
-            |api, context| async move { api.list(context, Via::Client, conditions.into()).await },
-        )
-        .await?;
+    let page = visitor.ask(READ_WITHIN, rpc!(list(conditions.into()))).await?;
     Ok(Shown::new(&page))
 }
 
@@ -145,7 +141,7 @@ async fn show(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
 }
 
 pub(super) async fn task(visitor: &Visitor, id: String) -> Answer<TaskView> {
-    visitor.ask(READ_WITHIN, |api, context| async move { api.show(context, Via::Client, id).await }).await
+    visitor.ask(READ_WITHIN, rpc!(show(id))).await
 }
 
 /// Explains why a task is in its current state.
@@ -156,9 +152,7 @@ pub(super) async fn task(visitor: &Visitor, id: String) -> Answer<TaskView> {
     responses((status = 200, description = "The explanation", body = proto::api::Why)),
 ))]
 async fn why(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
-    let why = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.why(context, Via::Client, id).await })
-        .await?;
+    let why = visitor.ask(READ_WITHIN, rpc!(why(id))).await?;
     Ok(Shown::new(&why))
 }
 
@@ -173,9 +167,7 @@ async fn timeline(visitor: Visitor, Named(id): Named<String>) -> Answer<Shown> {
     let task = task(&visitor, id).await?;
     let filter = Timeline::callers_of(&task);
     let mut timeline = Timeline::of(&task);
-    let callers = visitor
-        .ask(CALLERS_WITHIN, |api, context| async move { api.audit(context, Via::Client, filter).await })
-        .await;
+    let callers = visitor.ask(CALLERS_WITHIN, rpc!(audit(filter))).await;
     if let Ok(callers) = callers {
         timeline.add_callers(&callers.entries);
     }
@@ -195,9 +187,7 @@ async fn cancel(
     Named(id): Named<String>,
     Body(Nothing {}): Body<Nothing>,
 ) -> Answer<Shown> {
-    let task = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.cancel(context, Via::Client, id).await })
-        .await?;
+    let task = visitor.ask(WRITE_WITHIN, rpc!(cancel(id))).await?;
     Ok(Shown::new(&task))
 }
 
@@ -224,12 +214,7 @@ async fn acknowledge(
     Body(Acknowledgment { reason }): Body<Acknowledgment>,
 ) -> Answer<Shown> {
     let said = Said { reason, ..Said::default() };
-    let task = visitor
-        .ask(
-            WRITE_WITHIN,
-            |api, context| async move { api.acknowledge(context, Via::Client, id, said).await },
-        )
-        .await?;
+    let task = visitor.ask(WRITE_WITHIN, rpc!(acknowledge(id, said))).await?;
     Ok(Shown::new(&task))
 }
 
@@ -260,9 +245,7 @@ struct Retry {
 async fn retry(visitor: Visitor, Named(id): Named<String>, Body(retry): Body<Retry>) -> Answer<Shown> {
     let Retry { with_dependents, ignore_dependencies } = retry;
     if !with_dependents && !ignore_dependencies {
-        let task = visitor
-            .ask(WRITE_WITHIN, |api, context| async move { api.retry(context, Via::Client, id).await })
-            .await?;
+        let task = visitor.ask(WRITE_WITHIN, rpc!(retry(id))).await?;
         return Ok(Shown::new(&task));
     }
     let root = id.clone();

@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::routing::get;
-use proto::api::Via;
+use client::rpc;
 use proto::archive::{Grouping, TrendQuery};
 use serde::Deserialize;
 
@@ -41,8 +41,6 @@ struct Query {
 async fn trends(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     let Query { by, name, since_ms, until_ms } = query;
     let query = TrendQuery { by, name, since_ms, until_ms };
-    let trends = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.trends(context, Via::Client, query).await })
-        .await?;
+    let trends = visitor.ask(READ_WITHIN, rpc!(trends(query))).await?;
     Ok(Shown::new(&trends))
 }

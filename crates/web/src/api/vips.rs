@@ -2,8 +2,8 @@
 
 use axum::Router;
 use axum::routing::{get, post};
+use client::rpc;
 use proto::NodeId;
-use proto::api::Via;
 use proto::vip::{ServiceName, VipOrder};
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +27,7 @@ pub(super) fn routes() -> Router {
     responses((status = 200, description = "The virtual IPs", body = proto::vip::VipPage)),
 ))]
 async fn list(visitor: Visitor) -> Answer<Shown> {
-    let page =
-        visitor.ask(READ_WITHIN, |api, context| async move { api.vips(context, Via::Client).await }).await?;
+    let page = visitor.ask(READ_WITHIN, rpc!(vips())).await?;
     Ok(Shown::new(&page))
 }
 
@@ -40,9 +39,7 @@ async fn list(visitor: Visitor) -> Answer<Shown> {
     responses((status = 200, description = "The explanation", body = proto::vip::VipWhy)),
 ))]
 async fn why(visitor: Visitor, Named(name): Named<ServiceName>) -> Answer<Shown> {
-    let why = visitor
-        .ask(READ_WITHIN, |api, context| async move { api.vip_why(context, Via::Client, name).await })
-        .await?;
+    let why = visitor.ask(READ_WITHIN, rpc!(vip_why(name))).await?;
     Ok(Shown::new(&why))
 }
 
@@ -96,8 +93,6 @@ async fn release(
 }
 
 async fn order(visitor: &Visitor, order: VipOrder) -> Answer<Shown> {
-    let done = visitor
-        .ask(WRITE_WITHIN, |api, context| async move { api.vip_order(context, Via::Client, order).await })
-        .await?;
+    let done = visitor.ask(WRITE_WITHIN, rpc!(vip_order(order))).await?;
     Ok(Shown::new(&Ordered { done }))
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
+use client::rpc;
 use proto::Incarnation;
-use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::api::{ApiError, ApiErrorKind};
 use proto::worker::{
     ResultAccess, SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, TaskResult, WAIT_MS_MAX,
     WAIT_TASKS_MAX, WaitRequest, WaitResponse, WorkerList, WorkerStart,
@@ -39,10 +40,7 @@ pub(crate) fn long_poll_routes() -> Router {
     responses((status = 200, description = "The workers and kinds", body = WorkerList)),
 ))]
 async fn list(visitor: Visitor) -> Answer<Json<WorkerList>> {
-    visitor
-        .ask(READ_WITHIN, |api, context| async move { api.workers(context, Via::Client).await })
-        .await
-        .map(Json)
+    visitor.ask(READ_WITHIN, rpc!(workers())).await.map(Json)
 }
 
 /// Reports a worker's state, renews its lease and fetches work.
@@ -72,9 +70,7 @@ async fn sync(
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
     let session = Session { id, principal: None };
-    let response = visitor.ask(within, |api, context| async move {
-        api.worker_sync(context, Via::Client, session, request).await
-    });
+    let response = visitor.ask(within, rpc!(worker_sync(session, request)));
     let response: SyncResponse = response.await?;
     let start_bytes = |start: &WorkerStart| start.payload.len() + result_bytes(&start.inputs);
     respond(response.starts.iter().map(start_bytes).sum(), response).await
@@ -101,9 +97,7 @@ async fn wait(visitor: Visitor, Extension(site): Extension<Site>, body: Unread) 
     // The parsed request is small, so it needs no reservation while it waits.
     let (request, _) = body.tolerant(check).await?;
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
-    let response = visitor.ask(within, |api, context| async move {
-        api.wait(context, Via::Client, request, ResultAccess::None).await
-    });
+    let response = visitor.ask(within, rpc!(wait(request, ResultAccess::None)));
     let response: WaitResponse = response.await?;
     respond(result_bytes(&response.tasks), response).await
 }

@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Bytes;
+use client::rpc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
-use proto::api::Via;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -91,9 +91,7 @@ impl Listener {
         loop {
             if self.looked_at.elapsed() >= LOOK_AGAIN {
                 self.looked_at = Instant::now();
-                let seen = self.visitor.ask(LOOK_WITHIN, |api, context| async move {
-                    api.incarnation(context, Via::Client).await
-                });
+                let seen = self.visitor.ask(LOOK_WITHIN, rpc!(incarnation()));
                 if seen.await.is_err_and(|problem| problem.is_forbidden()) {
                     return None;
                 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::api::Via;
+use client::rpc;
 use proto::status::{ClusterStatus, Health};
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -41,9 +41,7 @@ async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
         let (after, behind) = lock(&hub.feed).wanted();
         let patience = if behind { Duration::ZERO } else { PATIENCE };
         let patience_ms = proto::millis(patience);
-        let answer = visitor.ask(patience + WITHIN, |api, context| async move {
-            api.changes(context, Via::Client, after, patience_ms).await
-        });
+        let answer = visitor.ask(patience + WITHIN, rpc!(changes(after, patience_ms)));
         match answer.await {
             Ok(changes) => {
                 if !changes.changes.is_empty() || changes.reset {
@@ -66,8 +64,7 @@ async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     let mut told: Option<(Value, Instant)> = None;
     loop {
         let asked_at = Instant::now();
-        let answer =
-            visitor.ask(WITHIN, |api, context| async move { api.status(context, Via::Client).await });
+        let answer = visitor.ask(WITHIN, rpc!(status()));
         let mut pause = STATUS_PACE;
         match answer.await {
             Ok(status) => {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use proto::api::Via;
+use client::rpc;
 use proto::runner::OutputChunk;
 use proto::task::TaskView;
 use tokio::time::Instant;
@@ -280,9 +280,7 @@ impl Reader {
         let mut pause = PAUSE_FIRST;
         loop {
             let (id, attempt) = (self.id.clone(), self.attempt);
-            let chunk = self.visitor.ask(READ_WITHIN, |api, context| async move {
-                api.output(context, Via::Client, id, attempt, offset, bytes_max).await
-            });
+            let chunk = self.visitor.ask(READ_WITHIN, rpc!(output(id, attempt, offset, bytes_max)));
             match chunk.await {
                 Err(problem) if problem.is_full() && pause <= PAUSE_MAX => tokio::time::sleep(pause).await,
                 chunk => return chunk,
