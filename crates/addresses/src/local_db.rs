@@ -17,9 +17,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use atomic_file::if_exists;
 use ipnet::IpNet;
+use lifecycle::Mutex;
 use proto::vip::ServiceName;
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +102,7 @@ impl LocalDb {
 
     /// Returns the addresses that this node may have added, as recorded in the database.
     pub fn entries(&self) -> Arc<BTreeSet<Entry>> {
-        Arc::clone(&locked(&self.0.wanted).entries)
+        Arc::clone(&self.0.wanted.lock().entries)
     }
 
     /// Returns why the existing file could not be used, as a sentence; none if there was no problem.
@@ -133,7 +135,7 @@ impl LocalDb {
 
     /// Changes the content that the file should have; returns the number of the version that includes the change.
     fn change(&self, change: impl FnOnce(&mut BTreeSet<Entry>)) -> u64 {
-        let mut wanted = locked(&self.0.wanted);
+        let mut wanted = self.0.wanted.lock();
         let mut entries = BTreeSet::clone(&wanted.entries);
         change(&mut entries);
         if entries != *wanted.entries {
@@ -151,12 +153,12 @@ impl LocalDb {
 
 impl Inner {
     fn write(&self, version: u64) -> Result<(), WriteError> {
-        let mut written = locked(&self.writer);
+        let mut written = self.writer.lock();
         if *written >= version {
             return Ok(());
         }
         let (newest, entries) = {
-            let wanted = locked(&self.wanted);
+            let wanted = self.wanted.lock();
             (wanted.version, Arc::clone(&wanted.entries))
         };
         atomic_file::replace_with_spare(&self.path, &self.path.with_extension("tmp"), &encode(&entries))
@@ -198,10 +200,7 @@ fn open(path: PathBuf) -> Result<LocalDb, OpenError> {
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened?,
-    };
+    let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok(Some(bytes))
@@ -256,10 +255,6 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
         Ok(done) => done,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

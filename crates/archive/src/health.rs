@@ -1,11 +1,11 @@
 //! The current errors of the archive's loops, their log messages and their backoff.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock::{LogLimiter, SharedClock};
 use instruments::Counter;
+use lifecycle::Mutex;
 use proto::archive::ArchiveStatus;
 
 /// The delay after the first failure. It doubles with each further one.
@@ -68,7 +68,7 @@ impl Health {
     /// Records a failure, and returns the delay before the next attempt.
     pub(crate) fn failed(&self, activity: Activity, error: &dyn std::fmt::Display) -> Duration {
         self.failures.inc();
-        let mut records = self.records();
+        let mut records = self.records.lock();
         let record =
             records.entry(activity).or_insert(Record { failure: None, log: LogLimiter::new(LOG_PERIOD) });
         let since_ms = self.clock.wall().0;
@@ -100,22 +100,18 @@ impl Health {
     }
 
     pub(crate) fn error(&self, activity: Activity) -> Option<String> {
-        Some(self.records().get(&activity)?.failure.as_ref()?.message.clone())
+        Some(self.records.lock().get(&activity)?.failure.as_ref()?.message.clone())
     }
 
     pub(crate) fn report(&self, status: &mut ArchiveStatus) {
-        let records = self.records();
+        let records = self.records.lock();
         let failures = || records.values().filter_map(|record| record.failure.as_ref());
         status.error = failures().next().map(|failure| failure.message.clone());
         status.failing_since_ms = failures().map(|failure| failure.since_ms).min();
     }
 
     fn take(&self, activity: Activity) -> Option<Failure> {
-        self.records().get_mut(&activity)?.failure.take()
-    }
-
-    fn records(&self) -> MutexGuard<'_, BTreeMap<Activity, Record>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock().get_mut(&activity)?.failure.take()
     }
 }
 

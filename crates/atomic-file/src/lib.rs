@@ -77,10 +77,7 @@ impl<'a> AtomicFile<'a> {
     }
 
     fn stage(self, content: &[u8]) -> io::Result<File> {
-        match fs::remove_file(self.temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(fs::remove_file(self.temporary))?;
         // An exclusive creation fails if a symbolic link has appeared in the meantime.
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(self.temporary)?;
         if let Some((uid, gid)) = self.owner {
@@ -112,6 +109,17 @@ pub fn commit(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync(&File::open(parent.unwrap_or(Path::new(".")))?)
+}
+
+/// Converts the error for a missing file to `None`.
+///
+/// # Errors
+/// Returns every other error unchanged.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the ban directs other crates to this one")]

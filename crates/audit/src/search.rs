@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Audit;
 use crate::files::{self, LINE_BYTES_MAX, Series, time};
-use crate::writer::date;
 
 /// Number of bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -61,8 +60,11 @@ impl Audit {
         match searched.await {
             Ok(Ok((mut page, given_up))) => {
                 if let Some(back_to_ms) = given_up {
-                    page.missing =
-                        gap(format!("searched its audit log only back to {}", date(back_to_ms))).missing;
+                    page.missing = gap(format!(
+                        "searched its audit log only back to {}",
+                        text::date_in_seconds(back_to_ms)
+                    ))
+                    .missing;
                 }
                 page
             }

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use clock::SharedClock;
 use proto::NodeId;
 use proto::audit::{AuditAnswer, AuditEntry};
+use text::date_in_seconds;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::Entry;
@@ -140,7 +141,7 @@ impl Audit {
         let state = self.0.state();
         let lost = state.lost.map(|lost| {
             let entries = if lost.count == 1 { "entry was" } else { "entries were" };
-            format!("{} {entries} lost since {}", lost.count, date(lost.first_ms))
+            format!("{} {entries} lost since {}", lost.count, date_in_seconds(lost.first_ms))
         });
         match (&state.failure, lost) {
             (Some(failure), Some(lost)) => Some(format!("{failure}; {lost}")),
@@ -260,7 +261,11 @@ impl Shared {
     /// Returns an entry about lost entries.
     fn report(&self, lost: Lost) -> AuditEntry {
         let Lost { count, first_ms, last_ms } = lost;
-        let message = format!("{count} entries from {} to {} were lost", date(first_ms), date(last_ms));
+        let message = format!(
+            "{count} entries from {} to {} were lost",
+            date_in_seconds(first_ms),
+            date_in_seconds(last_ms)
+        );
         self.complete(Entry {
             who: "taskd".to_owned(),
             from: "taskd".to_owned(),
@@ -344,13 +349,6 @@ fn shorten(mut text: String) -> String {
         text.push('…');
     }
     text
-}
-
-/// Formats a Unix time in milliseconds as a date and time in UTC.
-pub(crate) fn date(at_ms: u64) -> String {
-    // The library panics after the year 9999.
-    let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
-    humantime::format_rfc3339_seconds(at).to_string()
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
+use lifecycle::Mutex;
 use placement::{Batch, Query, QueryResponse, StartResult};
 use proto::runner::{Presence, Refusal, RunnerRpcClient, Start, StartBatch, StartReply};
 use proto::task::TaskSpec;
@@ -77,7 +78,7 @@ impl Clients {
 
     async fn get(&self, node: &NodeId, address: &str) -> Result<RunnerRpcClient, ConnectError> {
         let known = {
-            let up = self.up.lock().unwrap_or_else(PoisonError::into_inner);
+            let up = self.up.lock();
             up.get(node).filter(|(at, _)| at == address).map(|(_, client)| client.clone())
         };
         if let Some(client) = known {
@@ -87,14 +88,14 @@ impl Clients {
             tokio::time::timeout(CONNECT_DEADLINE, self.runners.connect(node, address)).await.map_err(
                 |_| ConnectError(format!("timed out after {CONNECT_DEADLINE:?} connecting to {address}")),
             )??;
-        let mut up = self.up.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut up = self.up.lock();
         up.insert(node.clone(), (address.to_owned(), client.clone()));
         Ok(client)
     }
 
     /// Drops the connection to a node after a failure, so that the next call connects again.
     pub(crate) fn drop_client(&self, node: &NodeId) {
-        let dropped = self.up.lock().unwrap_or_else(PoisonError::into_inner).remove(node);
+        let dropped = self.up.lock().remove(node);
         if let Some((address, _)) = dropped {
             self.runners.disconnect(&address);
         }

@@ -4,10 +4,12 @@
 //! ends it within a deadline. [`StallDetector`] reports tasks of the component that block their thread to a watchdog outside of
 //! the runtime. [`Progress`] tells slow work from work that hangs.
 
+mod mutex;
 mod owner;
 mod progress;
 mod stalls;
 
+pub use mutex::Mutex;
 pub use owner::{Ended, OwnerLoop};
 pub use progress::Progress;
 pub use stalls::{Blocked, StallDetector, Watched};

@@ -16,12 +16,14 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use clock::Instant;
 use failpoints::Failpoints;
+
+use crate::Mutex;
 
 /// Notices if one of a component's tasks blocks its thread. Cheap to clone. The default value has no component's name, and no
 /// watchdog checks it.
@@ -108,7 +110,7 @@ impl StallDetector {
 
     /// Records the component's new phase, for example `Running`, so that messages about a blocked thread name it.
     pub fn phase(&self, phase: &'static str, now: Instant) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         if state.phase != phase {
             state.phase = phase;
             state.phase_since = Some(now);
@@ -119,7 +121,7 @@ impl StallDetector {
     pub fn watch<F: Future>(&self, what: &'static str, future: F) -> Watched<F> {
         let count = Arc::new(AtomicU64::new(0));
         let seen = Seen { what, count: Arc::downgrade(&count), inside: None };
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         // Ended tasks are removed when the list has doubled. So its length is bounded by the number of live tasks, and the cost
         // per new task is constant.
         if state.tasks.len() >= state.prune_at {
@@ -135,7 +137,7 @@ impl StallDetector {
     /// if one poll has lasted since an earlier check. This function must be called regularly from a thread outside of the
     /// runtime, because a blocked runtime could not call it.
     pub fn check(&self, now: Instant) -> Option<Blocked> {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         let (phase, phase_since) = (state.phase, state.phase_since);
         let mut worst: Option<Blocked> = None;
         for seen in &mut state.tasks {
@@ -181,16 +183,9 @@ impl StallDetector {
     /// Forgets all polls that earlier checks have seen in progress. Needed after the checks themselves were delayed, because a
     /// long poll then does not prove that the component blocks.
     pub fn forget(&self) {
-        for seen in &mut self.0.state().tasks {
+        for seen in &mut self.0.state.lock().tasks {
             seen.inside = None;
         }
-    }
-}
-
-impl Inner {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // The state is plain data and consistent between any two statements, so a panic elsewhere does not matter.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -285,7 +280,7 @@ mod tests {
         for _ in 0..10_000 {
             drop(stalls.watch("a job", std::future::pending::<()>()));
         }
-        let known = stalls.0.state().tasks.len();
+        let known = stalls.0.state.lock().tasks.len();
         assert!((alive.len()..=2 * alive.len()).contains(&known), "{known}");
     }
 

@@ -11,6 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use access::Rules;
+use atomic_file::if_exists;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -141,10 +142,7 @@ impl Applied {
     /// The file cannot be written.
     pub fn save(&self, data_dir: &Path) -> io::Result<()> {
         let path = data_dir.join(RECORD);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(fs::remove_file(&path))?;
         let text = serde_json::to_vec(self)?;
         File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(&text)
     }

@@ -24,7 +24,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use atomic_file::AtomicFile;
+use atomic_file::{AtomicFile, if_exists};
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
@@ -181,10 +181,7 @@ fn create(path: &Path) -> io::Result<()> {
 fn restrict(path: &Path) -> io::Result<()> {
     let change = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for name in FILES {
-        match change(&path.join(name), 0o600) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            changed => changed?,
-        }
+        if_exists(change(&path.join(name), 0o600))?;
     }
     let mode = fs::metadata(path)?.permissions().mode();
     // The right to pass, of the group and of others, as far as they lack it.

@@ -1,11 +1,12 @@
 //! History for `cluster status`: the leader's silence, and members that join again and again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
 use diagnosis::input::Flapping;
+use lifecycle::Mutex;
 use proto::NodeId;
 
 /// Time for which the joins of a node are remembered.
@@ -41,19 +42,14 @@ struct Joins {
 }
 
 impl PeerHistory {
-    fn lock(&self) -> MutexGuard<'_, Remembered> {
-        // Plain data, consistent even after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the leader answered a call.
     pub(crate) fn leader_answered(&self) {
-        self.lock().silent = None;
+        self.0.lock().silent = None;
     }
 
     /// Records that a call to the leader at `address`, started at `begun`, was not answered.
     pub(crate) fn leader_silent(&self, address: &str, begun: Instant) {
-        let mut remembered = self.lock();
+        let mut remembered = self.0.lock();
         if remembered.silent.as_ref().is_none_or(|(known, _)| known != address) {
             remembered.silent = Some((address.to_owned(), begun));
         }
@@ -61,14 +57,14 @@ impl PeerHistory {
 
     /// Returns the time for which the leader at `address` has not answered; `None` if it answered the last call.
     pub(crate) fn silent_for(&self, address: &str, now: Instant) -> Option<Duration> {
-        let remembered = self.lock();
+        let remembered = self.0.lock();
         let (_, since) = remembered.silent.as_ref().filter(|(known, _)| known == address)?;
         Some(now.since(*since))
     }
 
     /// Records the present members, each with its sequence number, to notice nodes that have joined again.
     pub(crate) fn members<'a>(&self, members: impl Iterator<Item = (&'a NodeId, u64)>, now: Instant) {
-        let mut remembered = self.lock();
+        let mut remembered = self.0.lock();
         for (node, sequence) in members {
             if remembered.joins.len() >= NODES_MAX && !remembered.joins.contains_key(node) {
                 remembered.joins.retain(|_, joins| joins.recent(now) > 0);
@@ -86,7 +82,7 @@ impl PeerHistory {
     }
 
     pub(crate) fn flapping(&self, now: Instant) -> Vec<Flapping> {
-        let remembered = self.lock();
+        let remembered = self.0.lock();
         let flaps = remembered.joins.iter().filter_map(|(node, joins)| {
             let count = joins.recent(now);
             let first = joins.at.iter().rev().nth(count.checked_sub(1)?)?;

@@ -1,9 +1,10 @@
 //! Reloading a node's configuration file: some values apply at once, the others at the next start.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use client::net::Peers;
+use lifecycle::Mutex;
 use node_config::{Accepted, is_confidential_key, is_encryption_key, is_vip_key, leaves};
 use tokio::sync::watch;
 
@@ -59,7 +60,7 @@ impl Reloader {
 
     fn reload_reporting(&self, new: &Config) -> (Reloaded, Accepted) {
         // Plain data, consistent even after a panic.
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let mut new = new.clone();
         if new.access == Access::default() && data_dir::was_private(&running.node.data_dir) {
             // As at a start.

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use atomic_file::if_exists;
 use futures::future::join_all;
 use proto::runner::{Boot, Outcome};
 use proto::task::AttemptEnd;
@@ -190,11 +191,7 @@ async fn resume_uploads(
 }
 
 fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Result<Incarnations> {
-    let old = match store::read(&store.incarnations()) {
-        Ok(incarnations) => Some(incarnations),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error),
-    };
+    let old = if_exists(store::read(&store.incarnations()))?;
     let (incarnations, ours) = Incarnations::begin(old, machine_id, incarnation);
     if !ours {
         tracing::warn!(

@@ -12,13 +12,14 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use clock::SharedClock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use lifecycle::Mutex;
 use proto::AttemptId;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
@@ -78,15 +79,11 @@ impl Together {
         Self(Arc::new(Mutex::new(attempts.into())))
     }
 
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<Attempt>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Polls each attempt's [`run`] once, in order. Does not wait, and does not panic if the work does.
     pub(crate) async fn begin(self, clock: SharedClock) -> Begun {
-        let mut begun = Begun { ended: Vec::with_capacity(self.waiting().len()), open: Vec::new() };
+        let mut begun = Begun { ended: Vec::with_capacity(self.0.lock().len()), open: Vec::new() };
         loop {
-            let next = self.waiting().pop_front();
+            let next = self.0.lock().pop_front();
             let Some((attempt, mut run)) = next else { return begun };
             match futures::poll!(AssertUnwindSafe(&mut run).catch_unwind()) {
                 Poll::Ready(Ok(ended)) => begun.ended.push(ended),
@@ -99,7 +96,7 @@ impl Together {
     /// Waits, and returns the attempts that have not begun by then. There are some only if the work of another one blocks its thread.
     pub(crate) async fn rest(self) -> Begun {
         time::sleep(TOGETHER_MAX).await;
-        let open = std::mem::take(&mut *self.waiting()).into();
+        let open = std::mem::take(&mut *self.0.lock()).into();
         Begun { ended: Vec::new(), open }
     }
 }
@@ -373,7 +370,7 @@ mod tests {
         let together = Together::new(vec![quick(), blocks, quick(), quick()]);
         let (beginning, runtime) = (together.clone(), tokio::runtime::Handle::current());
         let begins = std::thread::spawn(move || runtime.block_on(beginning.begin(clock)));
-        while together.waiting().len() > 2 {
+        while together.0.lock().len() > 2 {
             time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(together.rest().await.open.len(), 2, "those behind it begin elsewhere");

@@ -9,10 +9,11 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use lifecycle::Mutex;
 use proto::task::environment::is_withheld;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
@@ -165,7 +166,7 @@ impl Launcher {
         listener: UnixListener,
         pool: Option<Pool>,
     ) -> io::Result<Shim> {
-        let mut forks = self.forks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forks = self.forks.lock();
         if forks.wanted {
             let id = forks.next_id;
             forks.next_id += 1;
@@ -196,7 +197,7 @@ impl Launcher {
 
     /// Ends the fork server, because it may hang. The next shim gets another one. Blocking.
     pub(crate) fn replace_server(&self) {
-        self.forks.lock().unwrap_or_else(PoisonError::into_inner).server = None;
+        self.forks.lock().server = None;
     }
 }
 
@@ -223,10 +224,6 @@ fn command(program: &ShimProgram, withheld: &[String], stdin: OwnedFd) -> Comman
 
 /// Shims whose end nobody has reported yet, by number.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<ShimExit>>>>;
-
-fn locked(waiting: &Waiting) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<ShimExit>>> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A running fork server. Dropping this ends the server and joins the thread that listens to it; its shims go on.
 #[derive(Debug)]
@@ -282,9 +279,9 @@ impl Server {
     /// Sends the order for the shim of the attempt with directory `dir`.
     fn fork(&self, start: &Start, dir: &Path, listener: &UnixListener) -> io::Result<Forked> {
         let (exit, reported) = oneshot::channel();
-        locked(&self.waiting).insert(start.id, exit);
+        self.waiting.lock().insert(start.id, exit);
         if let Err(error) = send(self.socket.as_fd(), start, Some(listener.as_fd())) {
-            locked(&self.waiting).remove(&start.id);
+            self.waiting.lock().remove(&start.id);
             return Err(error);
         }
         Ok(Forked {
@@ -314,7 +311,7 @@ fn listen(from: &OwnedFd, waiting: &Waiting, mut server: Child) {
             How::Signaled(signal) => ShimExit::Ended(ExitStatus::from_raw(signal)),
             How::Refused(error) => ShimExit::Refused(error),
         };
-        if let Some(ended) = locked(waiting).remove(&id) {
+        if let Some(ended) = waiting.lock().remove(&id) {
             // Nobody may wait for it any more.
             let _ = ended.send(exit);
         }
@@ -322,7 +319,7 @@ fn listen(from: &OwnedFd, waiting: &Waiting, mut server: Child) {
     // A stopped server would not notice that the socket is closed. It has nothing to lose.
     let _ = server.kill();
     let status = server.wait().ok();
-    for (_, ended) in locked(waiting).drain() {
+    for (_, ended) in waiting.lock().drain() {
         let _ = ended.send(ShimExit::Unknown(status));
     }
 }

@@ -14,6 +14,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use atomic_file::if_exists;
 use nix::sys::signal::Signal;
 use proto::AttemptId;
 
@@ -160,10 +161,7 @@ pub(crate) fn cancel_start(dir: &Path) -> io::Result<bool> {
         renamed => store::ignore_absent(renamed)?,
     }
     // A shim writes its state, and then looks whether its start was cancelled.
-    match dir.join(store::SHIM_STATE).symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        found => found.map(|_| false),
-    }
+    Ok(if_exists(dir.join(store::SHIM_STATE).symlink_metadata())?.is_none())
 }
 
 /// Sends a shim its final deadline, toward which suspended time counts. Fails if the shim does not receive it. Blocks only briefly.

@@ -16,9 +16,10 @@ mod queue;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use lifecycle::Mutex;
 use proto::AttemptId;
 use proto::archive::{OutputBacklog, OutputPiece};
 use tokio::sync::Semaphore;
@@ -51,7 +52,7 @@ impl Outbox {
     }
 
     pub(crate) fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn dir(&self, attempt: AttemptId) -> PathBuf {

@@ -5,8 +5,8 @@
 //! which leaves room for the ids of its child processes.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use lifecycle::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl Positions {
     /// Reserves a random position in the middle half of the largest free interval. With `n` positions in use, its distance from
     /// each is at least `1 / (4 × (n + 1))` of the range.
     pub(crate) fn allocate(&self) -> Reservation<'_> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let mut taken: Vec<u64> =
             state.used.iter().chain(&state.released).map(|taken| taken.0.into()).collect();
         taken.sort();
@@ -75,18 +75,14 @@ impl Positions {
 
     /// Reserves the position of an adopted task.
     pub(crate) fn reserve(&self, position: Position) -> Reservation<'_> {
-        self.lock().used.insert(position);
+        self.0.lock().used.insert(position);
         Reservation { positions: self, position }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut state = self.positions.lock();
+        let mut state = self.positions.0.lock();
         state.used.remove(&self.position);
         state.released = Some(self.position);
     }
@@ -116,7 +112,7 @@ mod tests {
                 running.push(new);
             }
             drop(running);
-            assert!(positions.lock().used.is_empty());
+            assert!(positions.0.lock().used.is_empty());
         }
     }
 

@@ -6,8 +6,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use lifecycle::Mutex;
 use proto::AttemptId;
 
 use crate::store::parse;
@@ -31,7 +32,7 @@ impl Refusals {
     pub(crate) fn load(dir: &Path) -> io::Result<Self> {
         let log = Log { dir: dir.to_owned(), count: Mutex::new(0) };
         let (previous, current) = (entries(&log.previous())?, entries(&log.current())?);
-        *log.count.lock().unwrap_or_else(PoisonError::into_inner) = current.len();
+        *log.count.lock() = current.len();
         let order: VecDeque<AttemptId> = previous.into_iter().chain(current).collect();
         let known: HashSet<AttemptId> = order.iter().copied().collect();
         Ok(Self { durable: known.clone(), known, order, log: Arc::new(log) })
@@ -85,7 +86,7 @@ impl Log {
     }
 
     fn append(&self, attempts: &[AttemptId]) -> io::Result<()> {
-        let mut count = self.count.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut count = self.count.lock();
         if *count >= ENTRIES_MAX {
             fs::rename(self.current(), self.previous())?;
             *count = 0;

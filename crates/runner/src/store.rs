@@ -27,6 +27,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use atomic_file::if_exists;
 use proto::AttemptId;
 use proto::runner::Outcome;
 use rustix::fs::{AtFlags, OFlags, renameat, unlinkat};
@@ -394,10 +395,7 @@ impl Store {
 }
 
 pub(crate) fn ignore_absent(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
+    if_exists(result).map(drop)
 }
 
 /// Reason why the directory cannot be opened.

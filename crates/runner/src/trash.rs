@@ -11,9 +11,10 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use lifecycle::Mutex;
 use proto::AttemptId;
 use removal::{Directory, Report};
 use rustix::fs::{AtFlags, CWD, renameat, unlinkat};
@@ -61,12 +62,8 @@ impl Trash {
         Self { root, queue: Mutex::default(), wake: Notify::new() }
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn schedule(&self, tree: PathBuf) {
-        self.queue().due.insert(tree);
+        self.queue.lock().due.insert(tree);
         self.wake.notify_one();
     }
 
@@ -84,7 +81,7 @@ impl Trash {
 
     /// Schedules the removal of an attempt's [scratch](store::is_scratch) files. All its processes must be gone. Does no IO.
     pub(crate) fn discard_scratch(&self, attempt: AttemptId) {
-        self.queue().ended.insert(attempt);
+        self.queue.lock().ended.insert(attempt);
         self.wake.notify_one();
     }
 
@@ -93,7 +90,7 @@ impl Trash {
         let tree = store::relative(attempt);
         {
             // A later attempt can have the same id, and so the same paths.
-            let mut queue = self.queue();
+            let mut queue = self.queue.lock();
             queue.ended.remove(&attempt);
             let below = queue.due.range(tree.clone()..).take_while(|path| path.starts_with(&tree));
             for path in below.cloned().collect::<Vec<_>>() {
@@ -139,7 +136,7 @@ impl Trash {
             let retry = time::Instant::now() >= retry_at;
             let (trash, cancel) = (Arc::clone(&self), cancel.clone());
             let swept = blocking(move || Ok(trash.sweep(retry, &cancel))).await;
-            metrics.set_unremovable(self.queue().failed.values().sum());
+            metrics.set_unremovable(self.queue.lock().failed.values().sum());
             if swept.unwrap_or(true) {
                 pause = RETRY_PAUSE;
                 retry_at = retry_at.min(time::Instant::now() + pause);
@@ -154,20 +151,20 @@ impl Trash {
 
     /// Works on each due tree for one slice. Returns true if a tree has failed for the first time. Blocking.
     fn sweep(&self, retry: bool, cancel: &CancellationToken) -> bool {
-        let ended = self.queue().ended.clone();
+        let ended = self.queue.lock().ended.clone();
         for attempt in ended {
-            if !cancel.is_cancelled() && self.queue().ended.remove(&attempt) {
+            if !cancel.is_cancelled() && self.queue.lock().ended.remove(&attempt) {
                 self.collect_scratch(attempt);
             }
         }
         let due = {
-            let Queue { due, failed, .. } = &mut *self.queue();
+            let Queue { due, failed, .. } = &mut *self.queue.lock();
             due.extend(failed.keys().filter(|_| retry).cloned());
             due.clone()
         };
         let mut new_failure = false;
         for tree in due {
-            if !cancel.is_cancelled() && self.queue().due.remove(&tree) {
+            if !cancel.is_cancelled() && self.queue.lock().due.remove(&tree) {
                 let report =
                     remove(&self.root, &tree, |removed| removed >= SLICE_ENTRIES || cancel.is_cancelled());
                 new_failure |= self.record(tree, &report);
@@ -204,12 +201,12 @@ impl Trash {
         }
         let (path, remaining) = (self.root.join(&tree), report.remaining());
         if remaining == 0 {
-            if self.queue().failed.remove(&tree).is_some() {
+            if self.queue.lock().failed.remove(&tree).is_some() {
                 tracing::info!(?path, "removed the remaining files of a task");
             }
             return false;
         }
-        let is_first = self.queue().failed.insert(tree, remaining).is_none();
+        let is_first = self.queue.lock().failed.insert(tree, remaining).is_none();
         if is_first {
             tracing::warn!(
                 remaining,
@@ -300,7 +297,7 @@ mod tests {
         assert!(!sweep(&store), "and is reported once");
         store.acknowledge(ATTEMPT).unwrap();
         sweep(&store);
-        assert!(store.list().unwrap().is_empty() && store.trash().queue().failed.is_empty());
+        assert!(store.list().unwrap().is_empty() && store.trash().queue.lock().failed.is_empty());
         assert!(volume.join("work/file").exists() && names(&volume).len() == 3);
     }
 

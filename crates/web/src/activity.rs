@@ -6,9 +6,10 @@
 //!
 //! hyper has a single timeout for the first two phases, which cannot be both long for idle clients and short for slow ones.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use lifecycle::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -57,7 +58,7 @@ impl Activity {
 
     /// Marks the connection as busy until the guard is dropped and the response is flushed.
     pub(crate) fn respond(self: &Arc<Self>) -> Responding {
-        *self.phase() = Phase::Responding;
+        *self.phase.lock() = Phase::Responding;
         Responding(Arc::clone(self))
     }
 
@@ -68,7 +69,7 @@ impl Activity {
 
     /// Returns the time since which the connection has been waiting for its client, or `None` if a request is in progress.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
-        match *self.phase() {
+        match *self.phase.lock() {
             Phase::Idle(since) | Phase::Receiving(since) => Some(since),
             Phase::Responding | Phase::Flushing => None,
         }
@@ -78,7 +79,7 @@ impl Activity {
     pub(crate) async fn timed_out(&self, idle: Duration, head: Duration) {
         loop {
             let now = Instant::now();
-            let deadline = match *self.phase() {
+            let deadline = match *self.phase.lock() {
                 Phase::Idle(since) => Some(since + idle),
                 Phase::Receiving(since) => Some(since + head),
                 Phase::Responding | Phase::Flushing => None,
@@ -94,24 +95,16 @@ impl Activity {
 
     /// Replaces the connection's permit.
     pub(crate) fn hold(&self, poller: Option<Poller>, permit: OwnedSemaphorePermit) {
-        *self.held() = Some((poller, permit));
+        *self.held.lock() = Some((poller, permit));
     }
 
     /// Returns the kind of client whose limit the connection counts against, or `None` if it counts against its listener's.
     pub(crate) fn poller(&self) -> Option<Poller> {
-        self.held().as_ref().and_then(|(poller, _)| *poller)
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock().as_ref().and_then(|(poller, _)| *poller)
     }
 
     fn advance(&self, next: impl FnOnce(Phase) -> Option<Phase>) {
-        let mut phase = self.phase();
+        let mut phase = self.phase.lock();
         *phase = next(*phase).unwrap_or(*phase);
     }
 }
@@ -122,6 +115,6 @@ pub(crate) struct Responding(Arc<Activity>);
 
 impl Drop for Responding {
     fn drop(&mut self) {
-        *self.0.phase() = Phase::Flushing;
+        *self.0.phase.lock() = Phase::Flushing;
     }
 }

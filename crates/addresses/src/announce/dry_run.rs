@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use lifecycle::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -79,7 +80,7 @@ impl DryRun {
 
     /// Simulates another machine that claims an address; returns how many listeners were told.
     pub fn hear(&self, foreign: Foreign) -> usize {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.listeners.retain(|listener| !listener.conflicts.is_closed());
         let concerned =
             state.listeners.iter().filter(|listener| listener.addresses.contains(&foreign.address));
@@ -88,27 +89,22 @@ impl DryRun {
 
     /// Makes all later calls fail with `error`, to simulate a broken network. `None` lets them succeed again.
     pub fn refuse(&self, error: Option<NetError>) {
-        self.state().refusal = error;
+        self.state.lock().refusal = error;
     }
 
     /// Returns the last 1,024 recorded probes and announcements, oldest first.
     pub fn said(&self) -> Vec<Said> {
-        self.state().said.iter().cloned().collect()
+        self.state.lock().said.iter().cloned().collect()
     }
 
     /// Returns how many of the recorded messages of this kind concern the address.
     pub fn count(&self, address: IpAddr, what: Utterance) -> usize {
-        let state = self.state();
+        let state = self.state.lock();
         state.said.iter().filter(|said| said.what == what && said.addresses.contains(&address)).count()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is a single assignment or push, so a panic leaves valid state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn say(&self, port: &Port, addresses: &[IpAddr], what: Utterance) -> Result<(), NetError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
         }
@@ -154,7 +150,7 @@ impl Announcer for DryRun {
     }
 
     fn listen(&self, _: &Port, addresses: Vec<IpAddr>) -> Result<Listening, NetError> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
         }

@@ -18,8 +18,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use lifecycle::Mutex;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
@@ -104,18 +105,13 @@ impl Hub {
         Ok(Arc::new(hub))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is a single insertion or removal, so a panic leaves valid state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sends a frame on the interface with the index `link`, without waiting.
     pub(super) fn send(&self, link: u32, frame: &[u8]) -> Result<(), Errno> {
         let target = self.target(link)?;
         match sendto(self.sender.as_raw_fd(), frame, &target, MsgFlags::MSG_DONTWAIT) {
             Ok(_) => Ok(()),
             Err(errno) => {
-                self.state().targets.remove(&link);
+                self.state.lock().targets.remove(&link);
                 Err(errno)
             }
         }
@@ -124,14 +120,14 @@ impl Hub {
     /// Returns the link-layer address by which a frame is sent on the interface. It is taken from the kernel's list, because
     /// constructing one needs `unsafe`.
     fn target(&self, link: u32) -> Result<LinkAddr, Errno> {
-        if let Some(target) = self.state().targets.get(&link) {
+        if let Some(target) = self.state.lock().targets.get(&link) {
             return Ok(*target);
         }
         let target = getifaddrs()?
             .filter_map(|interface| interface.address.and_then(|address| address.as_link_addr().copied()))
             .find(|address| address.ifindex() == link as usize)
             .ok_or(Errno::ENODEV)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.targets.len() >= TARGETS_MAX {
             state.targets.clear();
         }
@@ -153,7 +149,7 @@ impl Hub {
         }
         let (tell, heard) = mpsc::channel(CONFLICTS_MAX);
         let subscriber = Subscriber { link: port.link, mac: port.mac, addresses, interest, tell };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let id = state.next;
         state.next += 1;
         state.subscribers.insert(id, subscriber);
@@ -187,7 +183,7 @@ impl Hub {
     }
 
     fn distribute(&self, from: &LinkAddr, claim: Claim) {
-        for subscriber in self.state().subscribers.values() {
+        for subscriber in self.state.lock().subscribers.values() {
             if subscriber.wants(from.ifindex(), claim) {
                 // A full queue already has enough claims for the subscriber.
                 let _ = subscriber.tell.try_send(Foreign { address: claim.address, mac: claim.mac });
@@ -280,7 +276,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = self.hub.state();
+        let mut state = self.hub.state.lock();
         state.subscribers.remove(&self.id);
         if let Err(error) = self.hub.set_filters(&state) {
             // The old filter passes more frames, which are not distributed.

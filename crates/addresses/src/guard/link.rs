@@ -130,7 +130,7 @@ impl<'a> Link<'a> {
         if !self.unsent.is_empty() {
             return;
         }
-        let table = self.shared.table();
+        let table = self.shared.table.lock();
         if table.seq > self.sent {
             self.sent = table.seq;
             self.unsent = line(&Order::Hold { seq: table.seq, holds: table.held() });
@@ -141,7 +141,7 @@ impl<'a> Link<'a> {
         let farewell = async {
             self.orders.write_all(&self.unsent).await?;
             let rest = {
-                let table = self.shared.table();
+                let table = self.shared.table.lock();
                 // Sends the final state as well: the guard may still know addresses that were removed since.
                 let hold = line(&Order::Hold { seq: table.seq, holds: table.held() });
                 let clean = table.holds.is_empty().then(|| line(&Order::Clean));

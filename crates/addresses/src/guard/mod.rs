@@ -33,12 +33,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
 use ipnet::IpNet;
-use lifecycle::StallDetector;
+use lifecycle::{Mutex, StallDetector};
 use proto::vip::ServiceName;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -242,15 +242,11 @@ impl Shared {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<ServiceName, Hold>)) -> u64 {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         change(&mut table.holds);
         table.seq += 1;
         self.changed.notify_one();
         table.seq
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,12 +2,13 @@
 //! lifetimes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use clock::SharedClock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use lifecycle::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::{debug, info};
@@ -31,13 +32,13 @@ impl DryRun {
     }
 
     fn name(&self, link: u32) -> String {
-        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.lock();
         names.get(&link).cloned().unwrap_or_else(|| format!("index {link}"))
     }
 }
 
 fn learn(names: &Mutex<BTreeMap<u32, String>>, interface: &Interface) {
-    let mut names = names.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = names.lock();
     names.insert(interface.link, interface.name.clone());
 }
 

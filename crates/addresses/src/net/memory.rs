@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clock::SharedClock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use lifecycle::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -95,7 +96,7 @@ impl Memory {
 
     /// Adds an interface, which is up and has a carrier and a hardware address of its own; returns the interface's index.
     pub fn add_interface(&self, name: &str) -> u32 {
-        let mut machine = self.lock();
+        let mut machine = self.0.machine.lock();
         machine.last_link += 1;
         let link = machine.last_link;
         let [_, _, a, b] = link.to_be_bytes();
@@ -109,7 +110,7 @@ impl Memory {
 
     /// Removes an interface of the simulated machine, with all its addresses.
     pub fn remove_interface(&self, link: u32) {
-        let gone = self.lock().links.remove(&link);
+        let gone = self.0.machine.lock().links.remove(&link);
         self.0.table.remove_where(|address| address.link == link);
         self.0.table.tell(gone.map(|gone| NetEvent::LinkGone { link, name: gone.name }));
     }
@@ -128,7 +129,7 @@ impl Memory {
     }
 
     fn change(&self, link: u32, change: impl FnOnce(&mut Interface)) {
-        let mut machine = self.lock();
+        let mut machine = self.0.machine.lock();
         if let Some(interface) = machine.links.get_mut(&link) {
             change(interface);
             self.0.table.tell([NetEvent::LinkSet(interface.clone())]);
@@ -155,7 +156,7 @@ impl Memory {
 
     /// Makes all later calls of this operation fail with this error; none makes them work again.
     pub fn refuse(&self, operation: Operation, with: Option<NetError>) {
-        let mut machine = self.lock();
+        let mut machine = self.0.machine.lock();
         match with {
             Some(error) => machine.refusals.insert(operation, error),
             None => machine.refusals.remove(&operation),
@@ -165,7 +166,7 @@ impl Memory {
     /// Sets a function that runs in each later `put`, before the address is added. It can move the clock, for example, to
     /// simulate a slow kernel.
     pub fn before_put(&self, hook: impl Fn() + Send + Sync + 'static) {
-        self.lock().before_put = Some(Arc::new(hook));
+        self.0.machine.lock().before_put = Some(Arc::new(hook));
     }
 
     /// Simulates lost events: tells all watchers to list everything again.
@@ -190,22 +191,18 @@ impl Memory {
 
     /// Returns the recorded calls, at most 10,000, and clears the record.
     pub fn take_calls(&self) -> Vec<Call> {
-        std::mem::take(&mut self.lock().calls).into()
+        std::mem::take(&mut self.0.machine.lock().calls).into()
     }
 
     fn name(&self, link: u32) -> Option<String> {
-        Some(self.lock().links.get(&link)?.name.clone())
+        Some(self.0.machine.lock().links.get(&link)?.name.clone())
     }
 
     fn refused(&self, operation: Operation) -> Result<(), NetError> {
-        match self.lock().refusals.get(&operation) {
+        match self.0.machine.lock().refusals.get(&operation) {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Machine> {
-        self.0.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -231,7 +228,7 @@ impl Backend for Memory {
     fn interfaces(&self) -> BoxFuture<'_, Result<Vec<Interface>, NetError>> {
         async {
             self.refused(Operation::List)?;
-            Ok(self.lock().links.values().cloned().collect())
+            Ok(self.0.machine.lock().links.values().cloned().collect())
         }
         .boxed()
     }
@@ -239,7 +236,7 @@ impl Backend for Memory {
     fn put(&self, link: u32, address: IpNet, valid_s: u32) -> Result<(), NetError> {
         let valid_s = valid_s.max(1);
         let hook = {
-            let mut machine = self.lock();
+            let mut machine = self.0.machine.lock();
             machine.remember(Call::Put { link, address, valid_s });
             machine.before_put.clone()
         };
@@ -256,7 +253,7 @@ impl Backend for Memory {
     }
 
     fn remove(&self, link: u32, address: IpNet) -> Result<bool, NetError> {
-        self.lock().remember(Call::Remove { link, address });
+        self.0.machine.lock().remember(Call::Remove { link, address });
         self.refused(Operation::Remove)?;
         Ok(self.0.table.remove(link, address))
     }

@@ -1,11 +1,12 @@
 //! Table of addresses that expire as on Linux: never early, and up to a second late.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 use ipnet::IpNet;
+use lifecycle::Mutex;
 use tokio::sync::{broadcast, mpsc};
 
 use super::{Address, NetEvent};
@@ -161,7 +162,7 @@ impl WatchedTable {
 
     /// Removes expired addresses; returns the time of the next check.
     pub(super) fn tick(&self) -> Option<Instant> {
-        let (events, next) = self.lock().tick(self.clock.now());
+        let (events, next) = self.table.lock().tick(self.clock.now());
         self.tell(events);
         next
     }
@@ -203,13 +204,9 @@ impl WatchedTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the simulated addresses, after removing those that have expired.
     fn now(&self) -> MutexGuard<'_, Table> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let (events, _) = table.tick(self.clock.now());
         self.tell(events);
         table

@@ -144,10 +144,7 @@ impl Database {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         fs::set_permissions(&self.directory, Permissions::from_mode(0o700))?;
         for suffix in ["", "-wal", "-shm", "-journal"] {
-            match fs::remove_file(self.directory.join(format!("{FILE}{suffix}"))) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            atomic_file::if_exists(fs::remove_file(self.directory.join(format!("{FILE}{suffix}"))))?;
         }
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.directory.join(FILE)).map(drop)
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use atomic_file::if_exists;
 use nix::sys::statvfs::statvfs;
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
@@ -88,7 +89,7 @@ impl Directory {
                 let at_ms = file.split('-').next().and_then(|digits| digits.parse().ok());
                 if at_ms.is_some_and(|at_ms| period.contains(&at_ms))
                     && let Some(name) = FileName::parse(&format!("{day}/{file}"))
-                    && let Some(metadata) = unless_missing(entry.metadata())?.filter(fs::Metadata::is_file)
+                    && let Some(metadata) = if_exists(entry.metadata())?.filter(fs::Metadata::is_file)
                 {
                     push_bounded(&mut files, Stored { name, bytes: metadata.len() })?;
                 }
@@ -141,6 +142,20 @@ impl Directory {
     }
 }
 
+/// Fails if the manifest is missing or has another ID. A corrupt one passes, because the leader repairs it.
+fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
+    let changed = |how: &str| Error::other(format!("{} has {how}", path.display()));
+    let file = if_exists(fs::File::open(path))?.ok_or_else(|| changed("disappeared"))?;
+    let mut bytes = Vec::new();
+    file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
+    let manifest: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    if manifest["id"].as_str().is_none_or(|found| found == id) {
+        Ok(())
+    } else {
+        Err(changed("been replaced"))
+    }
+}
+
 /// Removes the old temporary files in `parent`. `object_store` names them after their destination, followed by `#` and a number.
 fn remove_staged(
     root: &Path,
@@ -152,12 +167,12 @@ fn remove_staged(
         if let Some((destination, number)) = file.rsplit_once('#')
             && number.parse::<u32>().is_ok()
             && is_ours(&format!("{parent}/{destination}"))
-            && let Some(metadata) = unless_missing(entry.metadata())?
+            && let Some(metadata) = if_exists(entry.metadata())?
             && metadata.is_file()
             && metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default()
                 < Duration::from_millis(before_ms)
         {
-            unless_missing(fs::remove_file(entry.path()))?;
+            if_exists(fs::remove_file(entry.path()))?;
         }
         Ok(())
     })
@@ -165,20 +180,13 @@ fn remove_staged(
 
 /// Calls `each` for the entries of a directory whose names are UTF-8. A missing directory is empty.
 fn visit(path: &Path, mut each: impl FnMut(&str, &DirEntry) -> Result<(), Error>) -> Result<(), Error> {
-    for entry in unless_missing(fs::read_dir(path))?.into_iter().flatten() {
+    for entry in if_exists(fs::read_dir(path))?.into_iter().flatten() {
         let entry = entry?;
         if let Some(name) = entry.file_name().to_str() {
             each(name, &entry)?;
         }
     }
     Ok(())
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Fails if the file system of `path` has less free space than the archive must leave.

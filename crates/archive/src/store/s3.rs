@@ -1,9 +1,12 @@
 //! The client for a bucket.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use bytes::Bytes;
+use lifecycle::Mutex;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{ObjectStore, RetryConfig, StaticCredentialProvider};
 
@@ -36,17 +39,32 @@ impl S3 {
 
     /// Returns the client. Creating it reads the credentials and the certificate authorities.
     pub(super) async fn connect(&self) -> Result<Arc<dyn ObjectStore>, Error> {
-        if let Some(client) = self.client().clone() {
+        if let Some(client) = self.client.lock().clone() {
             return Ok(client);
         }
-        let bucket = self.bucket.clone();
-        let client = self.blocking.run(move || build(&bucket)).await?;
-        Ok(Arc::clone(self.client().get_or_insert(client)))
+        let (bucket, sends_checksums) = (self.bucket.clone(), self.sends_checksums.load(Ordering::Relaxed));
+        let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
+        Ok(Arc::clone(self.client.lock().get_or_insert(client)))
+    }
+
+    /// Uploads an object with the opposite setting for checksums, and keeps that setting if the upload succeeds.
+    pub(super) async fn put_toggling_checksums(
+        &self,
+        key: &Path,
+        bytes: Bytes,
+        mode: PutMode,
+    ) -> Result<(), Error> {
+        let (bucket, sends_checksums) = (self.bucket.clone(), !self.sends_checksums.load(Ordering::Relaxed));
+        let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
+        client.put_opts(key, bytes.into(), mode.into()).await?;
+        self.sends_checksums.store(sends_checksums, Ordering::Relaxed);
+        *self.client.lock() = Some(client);
+        Ok(())
     }
 
     /// Discards the client, so that the next operation reads the credentials again.
     pub(super) fn disconnect(&self) {
-        *self.client() = None;
+        *self.client.lock() = None;
     }
 
     /// Returns the key of the object at `path` in the archive.
@@ -57,10 +75,6 @@ impl S3 {
     /// Returns the path in the archive of the object with this key.
     pub(super) fn path<'k>(&self, key: &'k Path) -> Option<&'k str> {
         key.as_ref().strip_prefix(self.bucket.prefix.as_str())
-    }
-
-    fn client(&self) -> MutexGuard<'_, Option<Arc<dyn ObjectStore>>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
-use atomic_file::AtomicFile;
+use atomic_file::{AtomicFile, if_exists};
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -46,11 +46,7 @@ pub(super) fn create_dir(path: &Path) -> Result<(), Failure> {
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     // A link stays one.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let former = match fs::metadata(path) {
-        Ok(former) => Some(former),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error),
-    };
+    let former = if_exists(fs::metadata(path))?;
     let mut temporary = path.clone().into_os_string();
     temporary.push(".new");
     let mut file = AtomicFile::new(path, Path::new(&temporary));

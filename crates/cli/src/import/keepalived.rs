@@ -1,9 +1,10 @@
 //! `taskd import keepalived`: reads one configuration per node, and prints cluster configuration.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use atomic_file::if_exists;
 use clap::Args;
 use keepalived::{File, Includes, NODES_MAX, Severity};
 use proto::NodeId;
@@ -113,9 +114,8 @@ fn matching(pattern: &Path) -> io::Result<Vec<PathBuf>> {
     if !name.contains(['*', '?']) {
         return Ok(vec![pattern.to_owned()]);
     }
-    let entries = match fs::read_dir(Path::new(".").join(directory)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
+    let Some(entries) = if_exists(fs::read_dir(Path::new(".").join(directory)))? else {
+        return Ok(Vec::new());
     };
     let mut paths = Vec::new();
     for entry in entries {

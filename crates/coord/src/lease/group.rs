@@ -1,9 +1,10 @@
 //! Leases on several authorities of one session, proved by common probes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use clock::{Instant, SharedClock};
+use lifecycle::Mutex;
 use proto::Epoch;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -131,7 +132,7 @@ pub(super) struct Group {
 impl Group {
     /// Locks the list of leases. The lock is never held across an await.
     pub(super) fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 }
 

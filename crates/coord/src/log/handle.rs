@@ -4,9 +4,10 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, ready};
 
+use lifecycle::Mutex;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 use super::Change;
@@ -66,13 +67,13 @@ impl Shared {
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     pub(super) fn core(&self) -> MutexGuard<'_, Core<Ticket>> {
         // A panic in the core leaves its state as it was before or after a step. The writer task reports its own
         // panics.
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        self.core.lock()
     }
 
     /// Tells each caller of [`LogHandle::append`] its result.

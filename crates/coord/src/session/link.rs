@@ -2,12 +2,12 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 use failpoints::{Bug, Failpoints};
-use lifecycle::StallDetector;
+use lifecycle::{Mutex, StallDetector};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -28,11 +28,11 @@ pub(crate) struct Slot(Arc<Mutex<Option<zk::Client>>>);
 
 impl Slot {
     pub(crate) fn get(&self) -> Option<zk::Client> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub(super) fn take(&self) -> Option<zk::Client> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use atomic_file::if_exists;
+
 /// File with the machine's id.
 const MACHINE_ID: &str = "/etc/machine-id";
 
@@ -24,10 +26,7 @@ pub(crate) struct Directory {
 
 /// Reads the directory at `path`. None if it does not exist yet.
 pub(crate) fn read(path: &Path) -> io::Result<Option<Directory>> {
-    let found = match fs::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found?,
-    };
+    let Some(found) = if_exists(fs::metadata(path))? else { return Ok(None) };
     let recorded = match text::read_utf8(&path.join("machine-id"), 4_096) {
         Ok(recorded) => Some(recorded),
         Err(text::Unreadable::Io(error)) if error.kind() == io::ErrorKind::NotFound => Some(String::new()),

@@ -4,10 +4,11 @@
 //! allows.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use access::User;
+use lifecycle::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ impl Directory {
         if id == 0 {
             return User::root();
         }
-        let known = self.known().get(&id).cloned();
+        let known = self.known.lock().get(&id).cloned();
         if let Some((_, user)) = known.filter(|(at, _)| at.elapsed() < FRESH) {
             return user;
         }
@@ -67,17 +68,13 @@ impl Directory {
     }
 
     fn remember(&self, user: User) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if known.len() >= USERS_MAX {
             known.retain(|_, (at, _)| at.elapsed() < FRESH);
         }
         if known.len() < USERS_MAX {
             known.insert(user.id, (Instant::now(), user));
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u32, (Instant, User)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

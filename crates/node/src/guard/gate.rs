@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use access::{AccessError, BadToken, Caller, Grants, Opener, Role, Rules, User};
 use client::net::{Origin, Peer};
 use clock::LogLimiter;
+use lifecycle::Mutex;
 use nix::unistd::geteuid;
 use proto::status::AccessStatus;
 use tokio::sync::watch;
@@ -198,7 +199,7 @@ impl Gate {
 
     /// Limits the warnings that any user can cause. Returns the number of suppressed ones if a warning may be logged now.
     pub(crate) fn warning_due(&self) -> Option<u64> {
-        self.log_limiter.lock().unwrap_or_else(PoisonError::into_inner).due(Instant::now())
+        self.log_limiter.lock().due(Instant::now())
     }
 
     /// Returns the user that commands run as by default, or `None` if the node runs no commands.

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clock::Instant;
 use coord::SessionId;
+use lifecycle::Mutex;
 use proto::millis;
 use proto::{ClusterId, Epoch, FencingToken};
 use tokio::sync::watch;
@@ -136,7 +137,7 @@ impl Marks {
         now: Instant,
     ) -> io::Result<()> {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             // The runner itself rejects the tokens of other clusters.
             let Some(mark) = state.mark.as_mut().filter(|mark| mark.cluster == token.cluster) else {
                 return Ok(());
@@ -168,7 +169,7 @@ impl Marks {
     }
 
     fn is_loaded(&self, cluster: ClusterId) -> bool {
-        self.state().mark.is_some_and(|mark| mark.cluster == cluster)
+        self.state.lock().mark.is_some_and(|mark| mark.cluster == cluster)
     }
 
     async fn read(&self, cluster: ClusterId, now: Instant) {
@@ -183,7 +184,7 @@ impl Marks {
         });
         let durable = loaded.filter(|mark| mark.cluster == cluster);
         let mark = durable.unwrap_or_else(|| Mark::new(cluster));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         *state = State { mark: Some(mark), durable, ..State::default() };
         state.granted(Duration::from_millis(mark.granted_ms()).max(self.fence), now);
     }
@@ -197,12 +198,12 @@ impl Marks {
     pub(super) async fn persist(&self, epoch: Epoch) -> io::Result<()> {
         self.write()
             .await
-            .or_else(|error| if self.state().is_epoch_durable(epoch) { Ok(()) } else { Err(error) })
+            .or_else(|error| if self.state.lock().is_epoch_durable(epoch) { Ok(()) } else { Err(error) })
     }
 
     async fn write(&self) -> io::Result<()> {
         // While a write hangs, further ones fail immediately, so that they do not delay heartbeats.
-        let hangs = self.state().hung && self.file.try_lock().is_err();
+        let hangs = self.state.lock().hung && self.file.try_lock().is_err();
         if !hangs && let Ok(stored) = timeout(DISK_WITHIN, self.store()).await {
             return stored;
         }
@@ -214,7 +215,7 @@ impl Marks {
     async fn store(&self) -> io::Result<()> {
         let mut file = Arc::clone(&self.file).lock_owned().await;
         let changed = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             // A write whose caller has timed out may have succeeded since.
             let late = file.as_ref().and_then(MarkFile::stored);
             let late = late.filter(|late| state.mark.is_some_and(|mark| mark.cluster == late.cluster));
@@ -229,7 +230,7 @@ impl Marks {
         let (stored, _file) =
             blocking(move || Ok((file.as_mut().map_or(Ok(()), |file| file.store(mark)), file))).await?;
         if stored.is_ok() {
-            self.state().durable = Some(mark);
+            self.state.lock().durable = Some(mark);
         }
         self.report(&stored, false);
         stored
@@ -237,7 +238,7 @@ impl Marks {
 
     /// Logs and publishes the result of a write. `hung` means that it timed out.
     fn report(&self, stored: &io::Result<()>, hung: bool) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(error) = stored.as_ref().err().filter(|_| !state.failing) {
             tracing::error!(%error, "failed to save the rollback detection state");
         }
@@ -251,17 +252,17 @@ impl Marks {
     }
 
     pub(super) fn mark(&self, cluster: ClusterId) -> Mark {
-        self.state().mark.unwrap_or_else(|| Mark::new(cluster))
+        self.state.lock().mark.unwrap_or_else(|| Mark::new(cluster))
     }
 
     /// Returns the time within which all attempts end after the last leader's lease has ended.
     pub(super) fn wait(&self) -> Duration {
-        self.with_drift(self.state().mark.map_or(0, |mark| mark.fence_ms))
+        self.with_drift(self.state.lock().mark.map_or(0, |mark| mark.fence_ms))
     }
 
     /// Like [`wait`](Self::wait), for attempts without a disconnect tolerance.
     pub(super) fn ordinary_wait(&self) -> Duration {
-        self.with_drift(self.state().mark.map_or(0, |mark| mark.granted_ms()))
+        self.with_drift(self.state.lock().mark.map_or(0, |mark| mark.granted_ms()))
     }
 
     fn with_drift(&self, fence_ms: u64) -> Duration {
@@ -271,26 +272,26 @@ impl Marks {
 
     /// Advances the mark to `now`, the present point of a history that contains it.
     pub(super) fn advance(&self, history: &History, now: Point) {
-        if let Some(mark) = &mut self.state().mark {
+        if let Some(mark) = &mut self.state.lock().mark {
             mark.advance(history, now);
         }
     }
 
     /// Records that no rollback is pending.
     pub(super) fn clear(&self) {
-        self.state().blocked = None;
+        self.state.lock().blocked = None;
         self.publish(|status| status.rollback = None);
     }
 
     /// Records evidence of a rollback that does not keep other nodes from leading yet.
     pub(super) fn suspect(&self, evidence: String) {
-        self.state().blocked = None;
+        self.state.lock().blocked = None;
         self.publish(|status| status.rollback = Some(Rollback { evidence, resumes_at: None }));
     }
 
     /// Records that `blockade` keeps all nodes from leading because of `incident`.
     pub(super) fn blocked(&self, incident: &Incident, blockade: Blockade, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let since = state.blocked.filter(|(known, _)| *known == blockade).map_or(now, |(_, since)| since);
         state.blocked = Some((blockade, since));
         let resumes_at = incident.accepted.then(|| since + incident.wait());
@@ -310,10 +311,6 @@ impl Marks {
             change(status);
             *status != before
         });
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use atomic_file::if_exists;
 use proto::worker::RESULT_BYTES_MAX;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -45,10 +46,7 @@ impl From<io::Error> for ResultError {
 /// Returns the result in the file at `path`, or `None` if the file is missing. If `user` is set, the file must belong to
 /// that user, because this process can read files that the task can only link or rename.
 pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
-    let file = match store::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened?,
-    };
+    let Some(file) = if_exists(store::open(path))? else { return Ok(None) };
     let metadata = file.metadata()?;
     if metadata.nlink() > 1 || user.is_some_and(|user| user != metadata.uid()) {
         return Err(ResultError::Replaced);

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use lifecycle::Mutex;
 use proto::vip::ServiceName;
 use tokio::sync::watch;
 
@@ -64,14 +65,14 @@ impl CheckResults {
     }
 
     pub(super) fn links(&self, links: Arc<Links>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.links = links;
         self.publish(&known);
     }
 
     /// Stores the new state of a health check, and publishes whether the node may hold the service.
     pub(super) fn state(&self, service: &ServiceName, check: CheckId, state: State) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let row = known.services.get_mut(service);
         let found = row.and_then(|row| row.checks.iter_mut().find(|(id, ..)| *id == check));
         if let Some((.., old)) = found {
@@ -86,7 +87,7 @@ impl CheckResults {
 
     /// Returns the failing weighted checks of a service with their reasons, or `None` until all checks have a result.
     pub(super) fn failed_checks(&self, service: &ServiceName) -> Option<BTreeMap<String, String>> {
-        let known = self.known();
+        let known = self.known.lock();
         let row = known.services.get(service)?;
         let mut failed = BTreeMap::new();
         for (id, _, state) in &row.checks {
@@ -107,7 +108,7 @@ impl CheckResults {
         roles: &BTreeMap<String, String>,
         services: BTreeMap<ServiceName, Configured>,
     ) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.roles = roles.clone();
         let mut old = std::mem::take(&mut known.services);
         for (name, Configured { places, checks, weighted }) in services {
@@ -123,7 +124,7 @@ impl CheckResults {
 
     /// Returns the interface for `name`, which is a role or an interface's own name.
     pub(super) fn interface(&self, name: &str) -> String {
-        self.known().interface(name).to_owned()
+        self.known.lock().interface(name).to_owned()
     }
 
     /// Publishes for all services whether this node may hold them. Has to be called while the lock is held, so that no older
@@ -137,10 +138,6 @@ impl CheckResults {
             *fitness = Arc::new(new);
             changed
         });
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

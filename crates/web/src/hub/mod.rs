@@ -10,13 +10,14 @@
 mod feed;
 mod questions;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
 use client::rpc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use lifecycle::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -46,11 +47,11 @@ impl Hub {
     /// Begins to listen behind the change with the id `after`, or with the newest changes.
     pub(crate) fn listen(&self, visitor: Visitor, after: Option<String>) -> Listener {
         let news = self.0.news.subscribe();
-        let mut current = lock(&self.0.questions);
+        let mut current = self.0.questions.lock();
         let questions = match current.as_ref().and_then(WeakShared::upgrade) {
             Some(questions) if questions.peek().is_none() => questions,
             _ => {
-                lock(&self.0.feed).begin();
+                self.0.feed.lock().begin();
                 let questions = questions::ask(Arc::clone(&self.0), visitor.clone()).boxed().shared();
                 *current = questions.downgrade();
                 questions
@@ -61,14 +62,10 @@ impl Hub {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Inner {
     /// Changes the feed, and wakes listeners.
     fn tell<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
-        let result = change(&mut lock(&self.feed));
+        let result = change(&mut self.feed.lock());
         self.news.send_replace(());
         result
     }
@@ -97,7 +94,7 @@ impl Listener {
                 }
             }
             self.news.mark_unchanged();
-            match lock(&self.hub.feed).take(&mut self.place) {
+            match self.hub.feed.lock().take(&mut self.place) {
                 Ok(events) if events.is_empty() => {}
                 Ok(events) => return Some(events),
                 Err(feed::TooSlow) => return None,

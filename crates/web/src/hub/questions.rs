@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Inner, lock};
+use super::Inner;
 use crate::visitor::Visitor;
 
 /// Time for which the leader may wait for the next change before it answers.
@@ -38,7 +38,7 @@ pub(super) async fn ask(hub: Arc<Inner>, visitor: Visitor) {
 /// Reads changes as they happen.
 async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     loop {
-        let (after, behind) = lock(&hub.feed).wanted();
+        let (after, behind) = hub.feed.lock().wanted();
         let patience = if behind { Duration::ZERO } else { PATIENCE };
         let patience_ms = proto::millis(patience);
         let answer = visitor.ask(patience + WITHIN, rpc!(changes(after, patience_ms)));

@@ -38,11 +38,11 @@ pub use permit::permitted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use lifecycle::Mutex;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::errno::Errno;
@@ -144,12 +144,12 @@ impl Backend for Netlink {
     }
 
     fn set_routes(&self, source: IpAddr, routes: &[Route], valid_s: u32) -> Result<(), NetError> {
-        let writing = &mut *self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let writing = &mut *self.writing.lock();
         writing.routes.set(&mut writing.exchange, source, routes, valid_s.max(1))
     }
 
     fn remove(&self, link: u32, address: IpNet) -> Result<bool, NetError> {
-        let writing = &mut *self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let writing = &mut *self.writing.lock();
         if let Ok(interface) = writing.name(link) {
             writing.prepare(link, &interface, address);
         }
@@ -190,7 +190,7 @@ impl Backend for Netlink {
 
 impl Netlink {
     fn write(&self, link: u32, address: IpNet, valid_s: u32, label: Option<&str>) -> Result<(), NetError> {
-        let mut writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writing = self.writing.lock();
         let known = writing.held.get(&(link, address)).cloned();
         let first = known.is_none();
         let interface = match known {

@@ -24,12 +24,13 @@ mod hang;
 mod pauses;
 mod wedge;
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use clock::{Instant, SharedClock};
 use coord::LeaseFlag;
+use lifecycle::Mutex;
 
 use self::hang::{Action, Observation, decide};
 pub(crate) use self::hang::{Hang, Limits};
@@ -71,13 +72,6 @@ struct Inner {
     clock: SharedClock,
 }
 
-impl Inner {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Plain data, consistent even after a panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Link between the supervisor's loop and the watchdog. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchdogHandle(Arc<Inner>);
@@ -85,7 +79,7 @@ pub(crate) struct WatchdogHandle(Arc<Inner>);
 impl WatchdogHandle {
     /// Tells the watchdog that the supervisor's loop is alive, and what it does next.
     pub(crate) fn turned(&self, at: &str) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.turned = self.0.clock.now();
         if state.at != at {
             at.clone_into(&mut state.at);
@@ -94,7 +88,7 @@ impl WatchdogHandle {
 
     /// Sets the lease of this node's leadership, which the watchdog ends if anything hangs.
     pub(crate) fn guard(&self, lease: Option<LeaseFlag>) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         if let (Some(lease), true) = (&lease, state.hang.is_some()) {
             lease.drop_now();
         }
@@ -103,7 +97,7 @@ impl WatchdogHandle {
 
     /// Sets the handle through which the watchdog gives up the leadership if anything hangs.
     pub(crate) fn quorum(&self, quorum: quorum::Handle) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         if let Some(hang) = &state.hang {
             quorum.give_up(hang.to_string());
         }
@@ -113,7 +107,7 @@ impl WatchdogHandle {
     /// Tells the watchdog that the node is stopping, and its time limit.
     pub(crate) fn stopping(&self, within: Duration) {
         let now = self.0.clock.now();
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.stop.get_or_insert((now, within * STOP_BY / 100));
         "stopping".clone_into(&mut state.at);
         drop(state);
@@ -122,7 +116,7 @@ impl WatchdogHandle {
 
     /// Returns the reason why the watchdog has given up the leadership. `None` if nothing hangs.
     pub(crate) fn hang(&self) -> Option<Hang> {
-        self.0.state().hang.clone()
+        self.0.state.lock().hang.clone()
     }
 }
 
@@ -169,7 +163,7 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.inner.state().done = true;
+        self.inner.state.lock().done = true;
         self.inner.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // Bounded: the thread waits on the condition variable, or is inside of `abandon`, which ends the process.
@@ -180,7 +174,7 @@ impl Drop for Watchdog {
 
 fn watch(inner: &Inner, limits: Limits, stalls: &StallDetectors, on_hang: &dyn HangPolicy) {
     let mut pauses = Pauses::default();
-    let mut state = inner.state();
+    let mut state = inner.state.lock();
     // Measured from the last check, because this thread can also be paused outside of the wait.
     let mut before = inner.clock.now();
     let mut told = false;
@@ -221,14 +215,14 @@ fn watch(inner: &Inner, limits: Limits, stalls: &StallDetectors, on_hang: &dyn H
                 }
                 drop(state);
                 on_hang.abandon(&wedge);
-                state = inner.state();
+                state = inner.state.lock();
             }
         }
         if tell_alive {
             alive_at = now + ALIVE_EVERY;
             drop(state);
             on_hang.alive();
-            state = inner.state();
+            state = inner.state.lock();
         }
     }
 }
