@@ -1,22 +1,26 @@
 //! Entries of the access rules.
 
-use std::fmt;
 use std::str::FromStr;
 
 use crate::Caller;
 
 /// User, group, certificate or token that an access rule names.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 pub enum Principal {
     /// Every user of this machine: `user:*`.
+    #[strum(to_string = "user:*")]
     Everybody,
     /// A user of this machine, by name or number: `user:ada`.
+    #[strum(to_string = "user:{0}")]
     User(String),
     /// The members of a group of this machine, by name or number: `group:ops`.
+    #[strum(to_string = "group:{0}")]
     Group(String),
     /// A certificate with this DNS name: `cert:ops.example.org`.
+    #[strum(to_string = "cert:{0}")]
     Certificate(String),
     /// A bearer token with this name: `token:ci`.
+    #[strum(to_string = "token:{0}")]
     Token(String),
 }
 
@@ -95,18 +99,6 @@ impl FromStr for Principal {
             "cert" => Self::Certificate(name.to_ascii_lowercase()),
             _ => Self::Token(name),
         })
-    }
-}
-
-impl fmt::Display for Principal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Everybody => f.write_str("user:*"),
-            Self::User(name) => write!(f, "user:{name}"),
-            Self::Group(name) => write!(f, "group:{name}"),
-            Self::Certificate(name) => write!(f, "cert:{name}"),
-            Self::Token(name) => write!(f, "token:{name}"),
-        }
     }
 }
 

@@ -16,27 +16,22 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// A loop that can fail independently. If several fail, the status shows the error of the first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Its text can follow "failed to".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(const_into_str)]
 pub(crate) enum Activity {
+    #[strum(to_string = "start the archive")]
     Thread,
+    #[strum(to_string = "open the archive")]
     Manifest,
+    #[strum(to_string = "archive tasks")]
     Tasks,
+    #[strum(to_string = "archive output")]
     Output,
+    #[strum(to_string = "archive the audit log")]
     Audit,
+    #[strum(to_string = "delete old archive files")]
     Cleaner,
-}
-
-impl Activity {
-    const fn phrase(self) -> &'static str {
-        match self {
-            Self::Thread => "start the archive",
-            Self::Manifest => "open the archive",
-            Self::Tasks => "archive tasks",
-            Self::Output => "archive output",
-            Self::Audit => "archive the audit log",
-            Self::Cleaner => "delete old archive files",
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -82,7 +77,7 @@ impl Health {
         failure.count = failure.count.saturating_add(1);
         if let Some(suppressed) = record.log.due(self.clock.now()) {
             failure.is_logged = true;
-            tracing::warn!(error = failure.message, suppressed, "failed to {}", activity.phrase());
+            tracing::warn!(error = failure.message, suppressed, "failed to {}", activity.into_str());
         }
         BACKOFF_MIN.saturating_mul(1 << (failure.count - 1).min(16)).min(BACKOFF_MAX)
     }
@@ -90,7 +85,7 @@ impl Health {
     /// Records a success.
     pub(crate) fn succeeded(&self, activity: Activity) {
         if let Some(failure) = self.take(activity).filter(|failure| failure.is_logged) {
-            tracing::info!(failures = failure.count, "able to {} again", activity.phrase());
+            tracing::info!(failures = failure.count, "able to {} again", activity.into_str());
         }
     }
 

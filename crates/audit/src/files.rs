@@ -23,23 +23,20 @@ pub(crate) struct FileError {
 
 /// Files that are written one after the other. Each series has its own share of the disk, so that many submissions do not push the
 /// operators' orders out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Its text is the prefix of the file names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(const_into_str)]
 pub(crate) enum Series {
     /// Operators' orders, and everything that was refused.
+    #[strum(to_string = "orders-")]
     Orders,
     /// Submissions of tasks.
+    #[strum(to_string = "submissions-")]
     Submissions,
 }
 
 impl Series {
     pub(crate) const ALL: [Self; 2] = [Self::Orders, Self::Submissions];
-
-    const fn prefix(self) -> &'static str {
-        match self {
-            Self::Orders => "orders-",
-            Self::Submissions => "submissions-",
-        }
-    }
 }
 
 /// Writes lines to the newest file of a series, and deletes the oldest file when there are too many.
@@ -130,7 +127,7 @@ impl Files {
         for (_, path) in listed.into_iter().take(surplus) {
             fs::remove_file(&path).map_err(|source| FileError { action: "delete", path, source })?;
         }
-        let path = directory.join(format!("{}{number:08}.{EXTENSION}", self.series.prefix()));
+        let path = directory.join(format!("{}{number:08}.{EXTENSION}", self.series.into_str()));
         match OpenOptions::new().read(true).append(true).create_new(true).mode(0o600).open(&path) {
             Ok(file) => Ok(Newest { number, path, file, bytes: 0 }),
             Err(source) => Err(FileError { action: "create", path, source }),
@@ -144,7 +141,7 @@ pub(crate) fn list(directory: &Path, series: Series) -> io::Result<Vec<(u64, Pat
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let stem = path.file_stem().filter(|_| path.extension().is_some_and(|found| found == EXTENSION));
-        let number = stem.and_then(|stem| stem.to_str()?.strip_prefix(series.prefix())?.parse().ok());
+        let number = stem.and_then(|stem| stem.to_str()?.strip_prefix(series.into_str())?.parse().ok());
         if let Some(number) = number {
             files.push((number, path));
         }

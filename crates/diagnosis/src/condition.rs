@@ -76,7 +76,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         );
     }
     if let Some(ending) = &own.ending {
-        let doing: Vec<_> = own.busy.iter().map(|(work, _)| work.doing().to_owned()).collect();
+        let doing: Vec<_> = own.busy.iter().map(|(work, _)| work.to_string()).collect();
         let because = ending.failure.as_ref().map(|why| format!(" because {why}")).unwrap_or_default();
         let remedy = match &ending.failure {
             Some(_) => "check the node's log, then restart the node",

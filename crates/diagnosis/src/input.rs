@@ -170,46 +170,39 @@ pub struct Own {
 }
 
 /// An activity that a node has to finish before it can lead, such as joining the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Its text can follow "the node is".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum Work {
     /// Starting the embedded keeper.
+    #[strum(to_string = "starting the embedded keeper")]
     StartKeeper,
     /// Starting the runner.
+    #[strum(to_string = "starting the runner")]
     BootRunner,
     /// Removing addresses that an earlier daemon left.
+    #[strum(to_string = "removing leftover addresses")]
     CleanVips,
     /// Joining the cluster.
+    #[strum(to_string = "joining the cluster")]
     Join,
     /// Recovering the task database.
+    #[strum(to_string = "recovering the task database")]
     Recover,
     /// Stopping the dispatcher.
+    #[strum(to_string = "stopping the dispatcher")]
     EndDispatcher,
     /// Stopping the runner.
+    #[strum(to_string = "draining the runner")]
     DrainRunner,
     /// Releasing virtual IPs.
+    #[strum(to_string = "releasing its virtual IPs")]
     ReleaseVips,
     /// Leaving the cluster.
+    #[strum(to_string = "leaving the quorum")]
     LeaveQuorum,
     /// Stopping the embedded keeper.
+    #[strum(to_string = "stopping the embedded keeper")]
     StopKeeper,
-}
-
-impl Work {
-    /// Describes the activity in words that can follow "the node is".
-    pub const fn doing(self) -> &'static str {
-        match self {
-            Self::StartKeeper => "starting the embedded keeper",
-            Self::BootRunner => "starting the runner",
-            Self::CleanVips => "removing leftover addresses",
-            Self::Join => "joining the cluster",
-            Self::Recover => "recovering the task database",
-            Self::EndDispatcher => "stopping the dispatcher",
-            Self::DrainRunner => "draining the runner",
-            Self::ReleaseVips => "releasing its virtual IPs",
-            Self::LeaveQuorum => "leaving the quorum",
-            Self::StopKeeper => "stopping the embedded keeper",
-        }
-    }
 }
 
 /// A stop of this node that has begun.

@@ -6,7 +6,6 @@ mod placeholders;
 mod programs;
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use proto::job::{self, Job, JobStep, PARAMS_MAX, PAYLOAD_BYTES_MAX, Param, ParamType, STEPS_MAX};
 use proto::task::{Limit, Rules, check_keys, check_run_options};
@@ -21,7 +20,8 @@ const DESCRIPTION_BYTES_MAX: usize = 1_024;
 const CHOICES_MAX: usize = 1_000;
 
 /// An error in a job's definition, with its position.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, displaydoc::Display)]
+#[displaydoc("{message}")]
 pub struct Problem {
     /// The index of the affected step, if any.
     pub step: Option<usize>,
@@ -34,12 +34,6 @@ pub struct Problem {
     pub index: Option<usize>,
     /// A description of the error, with a hint.
     pub message: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 /// Collects problems at the current position.

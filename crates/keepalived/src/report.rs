@@ -46,16 +46,11 @@ impl fmt::Display for Finding {
 }
 
 /// A line of a file.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, displaydoc::Display)]
+#[displaydoc("{file}:{line}")]
 pub(crate) struct Place {
     pub(crate) file: Rc<str>,
     pub(crate) line: usize,
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.file, self.line)
-    }
 }
 
 #[derive(Debug, Default)]

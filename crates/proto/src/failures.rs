@@ -3,7 +3,6 @@
 //! Actions on a group have an RPC of their own instead of a field in [`ListFilter`]. An older node rejects an unknown RPC, whereas
 //! it would drop an unknown field and apply the action to more tasks.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -47,8 +46,9 @@ pub struct FailureGroup {
 }
 
 /// The ID of a failure group, written as `KIND:DIGEST`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, displaydoc::Display)]
 #[non_exhaustive]
+#[displaydoc("{kind}:{digest:016x}")]
 pub struct GroupId {
     /// The task kind.
     pub kind: String,
@@ -59,12 +59,6 @@ pub struct GroupId {
 /// Returns the ID of the group with this kind and digest.
 pub fn group_id(kind: &str, digest: u64) -> GroupId {
     GroupId { kind: kind.to_owned(), digest }
-}
-
-impl fmt::Display for GroupId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{:016x}", self.kind, self.digest)
-    }
 }
 
 impl FromStr for GroupId {

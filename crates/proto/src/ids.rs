@@ -183,8 +183,9 @@ impl fmt::Display for Epoch {
 
 /// A token that a leader sends with its requests to prove its authority. A node rejects tokens from other clusters and tokens
 /// with a lower epoch than the highest it has observed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, displaydoc::Display)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[displaydoc("{epoch}@{cluster}")]
 pub struct FencingToken {
     /// The ID of the cluster that elected the leader.
     pub cluster: ClusterId,
@@ -192,26 +193,17 @@ pub struct FencingToken {
     pub epoch: Epoch,
 }
 
-impl fmt::Display for FencingToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.epoch, self.cluster)
-    }
-}
-
 /// The ID of one attempt of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, displaydoc::Display,
+)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[displaydoc("{task}.{number}")]
 pub struct AttemptId {
     /// The ID of the task.
     pub task: TaskId,
     /// The attempt number, starting at 1.
     pub number: u32,
-}
-
-impl fmt::Display for AttemptId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.task, self.number)
-    }
 }
 
 /// Identifies a runner's permission to run attempts. The leader issues grants in heartbeat responses. If a grant expires because

@@ -153,11 +153,12 @@ impl View {
 
 /// Logs what has changed in the view: the leader, this node's sequence, priorities and role.
 pub(crate) fn log_changes(before: &View, after: &View) {
-    let role = |view: &View| (view.role.name(), view.role.term().map(|term| term.token.epoch));
+    let role =
+        |view: &View| (std::mem::discriminant(&view.role), view.role.term().map(|term| term.token.epoch));
     if role(before) != role(after) {
         let epoch = after.role.term().or(before.role.term()).map(|term| term.token.epoch);
         let epoch = epoch.map(|epoch| format!(" (epoch {epoch})")).unwrap_or_default();
-        tracing::info!("role change: {} -> {}{epoch}", before.role.name(), after.role.name());
+        tracing::info!("role change: {} -> {}{epoch}", before.role, after.role);
         if let Some(Pause::Resigning { why, .. }) = &after.pause {
             tracing::info!("resigning leadership: {why}");
         }

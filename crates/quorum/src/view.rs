@@ -17,7 +17,8 @@ use crate::phase::PhaseId;
 use crate::rollback::Rollback;
 
 /// Whether this node leads, and what it has to do because of that.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// The node does not lead.
     Follower,
@@ -38,16 +39,6 @@ impl Role {
         match self {
             Self::Follower => None,
             Self::Elected(term) | Self::Suspended(term) | Self::Resigning(term) => Some(term),
-        }
-    }
-
-    /// Name of the role in lower case.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Follower => "follower",
-            Self::Elected(_) => "elected",
-            Self::Suspended(_) => "suspended",
-            Self::Resigning(_) => "resigning",
         }
     }
 }

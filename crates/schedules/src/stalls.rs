@@ -45,7 +45,8 @@ pub const SCAN_PAUSE: Duration = Duration::from_millis(500);
 const EXAMINED_MAX: usize = 16;
 
 /// Reason why the runs of a schedule do not start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum StallCause {
     /// No node that accepts work meets the requirements.
     NoNode,
@@ -57,19 +58,6 @@ pub enum StallCause {
     Waiting,
     /// Ticks create no tasks.
     NoTask,
-}
-
-impl StallCause {
-    /// Returns the value of the metric's label.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NoNode => "no_node",
-            Self::Expired => "expired",
-            Self::Hung => "hung",
-            Self::Waiting => "waiting",
-            Self::NoTask => "no_task",
-        }
-    }
 }
 
 /// The schedules that had a [`StallCause`] when they were last examined.

@@ -30,7 +30,8 @@ const NAME_BYTES_MAX: usize = 256;
 const JOIN_ID_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// Origin of a graph, which determines its limits and how errors name a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Source {
     /// A batch file. A task's position is the line where it begins, counted from 1.
     File,
@@ -39,13 +40,6 @@ pub enum Source {
 }
 
 impl Source {
-    fn noun(self) -> &'static str {
-        match self {
-            Self::File => "file",
-            Self::Request => "request",
-        }
-    }
-
     fn place(self, position: usize) -> String {
         match self {
             Self::File => format!("line {position}"),
@@ -256,7 +250,7 @@ impl Names<'_> {
     /// Finds the tasks that `entry` depends on. `index` is the entry's own position, because a pattern such as `copy-*` must not
     /// match the entry itself.
     fn after(&mut self, entry: &Entry, index: usize) -> Result<Vec<(On, Condition)>, String> {
-        let (mut after, noun) = (Vec::new(), self.source.noun());
+        let (mut after, noun) = (Vec::new(), <&str>::from(self.source));
         let mut earlier = BTreeSet::new();
         for (name, condition) in &entry.after {
             let twice = || format!("\"after\" lists the same task twice, the second time as {name:?}");

@@ -15,13 +15,16 @@ use crate::output::{self, Output, Tone, now_ms};
 const SOON_MS: u64 = 30 * 86_400_000;
 
 /// What is known about a private key.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 enum Key {
     /// There is none.
     None,
     /// Its certificate is shown.
+    #[strum(to_string = "belongs")]
     Of(String),
     /// Its certificate is not among those that are shown.
+    #[strum(to_string = "mismatch")]
     Other,
     /// It cannot be used, for this reason.
     Unusable(String),
@@ -32,7 +35,7 @@ pub(crate) fn show(output: Output, args: &ShowCertArgs) -> Result<Exit, Failure>
         [] => own(&folder::path(args.dir.path.as_deref()))?,
         files => of(files)?,
     };
-    let json = || json!({ "certificates": certificates.iter().map(structured).collect::<Vec<_>>(), "key": key.word() });
+    let json = || json!({ "certificates": certificates.iter().map(structured).collect::<Vec<_>>(), "key": key.into_str() });
     output.either(json, || format!("{}{}", table(&certificates), key.sentence()))?;
     Ok(Exit::Ok)
 }
@@ -90,15 +93,6 @@ fn of(paths: &[PathBuf]) -> Result<(Vec<Facts>, Key), Failure> {
 }
 
 impl Key {
-    fn word(&self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Of(_) => "belongs",
-            Self::Other => "mismatch",
-            Self::Unusable(_) => "unusable",
-        }
-    }
-
     fn sentence(&self) -> String {
         match self {
             Self::None => String::new(),

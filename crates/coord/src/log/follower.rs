@@ -48,24 +48,17 @@ struct Seen {
 }
 
 /// Reason why the log could not be read further.
-#[derive(Debug)]
+#[derive(Debug, strum::Display)]
 pub(super) enum FollowFailure {
     /// Segments were deleted before they could be read, or the log was replaced. It has to be read again from its
     /// beginning.
+    #[strum(to_string = "the task log was replaced, or compacted past the last segment read")]
     Moved,
     /// The stored log is damaged.
+    #[strum(to_string = "{0}")]
     Corrupt(String),
+    #[strum(to_string = "cannot read the task log: {0:?}")]
     Read(ReadError),
-}
-
-impl std::fmt::Display for FollowFailure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Moved => f.write_str("the task log was replaced, or compacted past the last segment read"),
-            Self::Corrupt(why) => f.write_str(why),
-            Self::Read(error) => write!(f, "cannot read the task log: {error:?}"),
-        }
-    }
 }
 
 /// Failure to follow a log that another node writes.

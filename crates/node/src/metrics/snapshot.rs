@@ -333,7 +333,7 @@ impl Collector for Snapshot {
             let mut metric = encoder.encode_descriptor("schedule_stalled", help, None, MetricType::Gauge)?;
             for (name, cause) in stalled {
                 metric
-                    .encode_family(&[("schedule", name.as_str()), ("cause", cause.as_str())])?
+                    .encode_family(&[("schedule", name.as_str()), ("cause", <&str>::from(cause))])?
                     .encode_gauge(&1.0)?;
             }
         }

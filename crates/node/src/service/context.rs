@@ -1,6 +1,5 @@
 //! The context of an attempt, which its handler gets beside the payload.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +25,8 @@ pub struct Context {
 /// Tokens increase with every new leader and with every retry of a task. Tokens of different tasks under the same leader are
 /// unordered, so storage that such tasks share under a lock must track which attempt holds the lock instead. Never compare
 /// tokens from different clusters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, displaydoc::Display)]
+#[displaydoc("{leader} {attempt}")]
 pub struct Token {
     /// Identifies the leader that started the attempt: cluster and epoch.
     pub leader: FencingToken,
@@ -38,12 +38,6 @@ impl Token {
     /// Returns the epoch of the leader that started the attempt. The epoch increases with every new leader.
     pub const fn epoch(&self) -> Epoch {
         self.leader.epoch
-    }
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.leader, self.attempt)
     }
 }
 

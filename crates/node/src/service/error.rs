@@ -6,7 +6,8 @@ use std::fmt;
 ///
 /// Any [`std::error::Error`] converts into a retryable `TaskError`, so `?` works. To make this conversion possible, `TaskError`
 /// does not implement that trait itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, displaydoc::Display)]
+#[displaydoc("{message}")]
 pub struct TaskError {
     message: String,
     permanent: bool,
@@ -26,12 +27,6 @@ impl TaskError {
     /// Returns `true` if the error is permanent.
     pub const fn is_permanent(&self) -> bool {
         self.permanent
-    }
-}
-
-impl fmt::Display for TaskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

@@ -395,7 +395,7 @@ impl Supervisor {
             (matches!(self.keeper, Slot::Stopping { .. }), Work::StopKeeper),
         ];
         let work: Vec<_> = all.into_iter().filter(|(now, _)| *now).map(|(_, work)| work).collect();
-        let parts = work.iter().map(|work| work.doing()).collect::<Vec<_>>().join(", ");
+        let parts = work.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let stage = match (self.stopping.is_some(), work.is_empty()) {
             (true, true) => "stopping".to_owned(),
             (true, false) => format!("stopping: {parts}"),

@@ -10,18 +10,13 @@ use proto::vip::ServiceName;
 use super::{Config, Service, Vip};
 
 /// One difference between two configurations, within one service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, displaydoc::Display)]
+#[displaydoc("service {service}: {what}")]
 pub struct Change {
     /// Service in which the configurations differ.
     pub service: ServiceName,
     /// Description of the difference, such as `+ 172.0.20.242/24 on storage` or `failback false → true`.
     pub what: String,
-}
-
-impl fmt::Display for Change {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "service {}: {}", self.service, self.what)
-    }
 }
 
 /// Address that belongs to another service in a new configuration than in the old one.

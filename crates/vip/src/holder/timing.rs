@@ -108,21 +108,14 @@ pub(crate) fn check_write(took: Duration, remaining: Duration) -> WriteCheck {
 }
 
 /// Warning about a service's timeouts: a node can hold the addresses, but loses them if one confirmation of its lease comes late.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, displaydoc::Display)]
+#[displaydoc(
+    "the address lifetime can be as short as {valid_s} s, so the kernel may remove the address after \
+     one late lease probe; increase takeover_grace or the session timeout by one second"
+)]
 pub struct ThinTiming {
     /// Lifetime of an address in seconds, if the confirmation of the lease is as slow as the timeouts have to tolerate.
     pub valid_s: u32,
-}
-
-impl std::fmt::Display for ThinTiming {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "the address lifetime can be as short as {} s, so the kernel may remove the address after \
-             one late lease probe; increase takeover_grace or the session timeout by one second",
-            self.valid_s
-        )
-    }
 }
 
 /// Error in a service's timeouts: session timeout, lease margin and takeover grace leave an address a lifetime below one second.
