@@ -53,7 +53,7 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     }
     let mut options = Options::new(data_dir, args.listen);
     options.private = args.private;
-    options.tick = args.tick;
+    options.core.tick = args.tick;
     options.connections_max = args.connections_max;
     let server = tokio::select! {
         started = Server::start(options, BootClock::shared(), rand::random()) => started.map_err(unstarted)?,

@@ -15,7 +15,7 @@ use clock::BootClock;
 use dispatcher::storage::{
     Authority, BodyFailure, BodyRef, Change, Commit, Failure, Log, Opened, Refused, Storage,
 };
-use dispatcher::{ConnectError, Dispatcher, Handle, MemberInfo, OnFailure, Options, Retention, Runners};
+use dispatcher::{Config, ConnectError, Dispatcher, Handle, MemberInfo, OnFailure, Retention, Runners};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use proto::api::{Submission, Submitted};
@@ -55,8 +55,7 @@ fn main() {
 
 /// Returns the tasks a second.
 async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: u64) -> f64 {
-    let runtime = coord::ClientRuntime::start().expect("a thread");
-    let options = Options {
+    let config = Config {
         node: node(0),
         fence_after: Duration::from_secs(30),
         drift: Duration::from_millis(500),
@@ -71,9 +70,8 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
         on_failure: OnFailure::default(),
         levels: watch::channel(Arc::default()).1,
         absent: watch::channel(Default::default()).1,
-        log: coord::log::LogOptions::default(),
-        coord: coord::Options::new(String::new(), "/none"),
-        runtime,
+        append_bytes_max: coord::log::LogOptions::default().segment_bytes_max / 4 * 3,
+        failpoints: failpoints::Failpoints::none(),
         clock: BootClock::shared(),
         rng_seed: 1,
         stalls: lifecycle::StallDetector::default(),
@@ -91,7 +89,7 @@ async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: 
     let token = FencingToken { cluster: ClusterId::from_u128(1), epoch: Epoch(1) };
     let network = Arc::new(Network { runners: runners.clone(), tasks: Arc::default() });
     let storage = Box::new(Shared(Arc::clone(&log)));
-    let dispatcher = Dispatcher::over(&options, token, Arc::new(Always), storage, seen, network);
+    let dispatcher = Dispatcher::assemble(config, token, Arc::new(Always), storage, seen, network);
     let dispatcher = dispatcher.recover(CancellationToken::new()).await.expect("recovers");
     let handle = dispatcher.handle();
     let mut work = JoinSet::new();

@@ -19,6 +19,19 @@ use crate::metrics::Metrics;
 /// Options of a dispatcher.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The options that do not depend on the storage.
+    pub config: Config,
+    /// Options of the task log.
+    pub log: coord::log::LogOptions,
+    /// Options of the ZooKeeper session that the task log uses, and the failpoints for tests.
+    pub coord: coord::Options,
+    /// Runtime of the ZooKeeper client, which has its own thread.
+    pub runtime: Arc<coord::ClientRuntime>,
+}
+
+/// The [`Options`] without those of the storage.
+#[derive(Clone, Debug)]
+pub struct Config {
     /// The node on which the dispatcher runs.
     pub node: NodeId,
     /// Time for which a runner may go on running tasks without contact to the leader. It counts from the sending of the last
@@ -52,12 +65,10 @@ pub struct Options {
     pub levels: watch::Receiver<Arc<Levels>>,
     /// Nodes that have left the cluster and that no operator has removed.
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
-    /// Options of the task log.
-    pub log: coord::log::LogOptions,
-    /// Options of the ZooKeeper session that the task log uses, and the failpoints for tests.
-    pub coord: coord::Options,
-    /// Runtime of the ZooKeeper client, which has its own thread.
-    pub runtime: Arc<coord::ClientRuntime>,
+    /// Upper bound on the bytes of one append to the log. If the log's segments are smaller, they set the limit.
+    pub append_bytes_max: usize,
+    /// The faults that tests inject.
+    pub failpoints: Failpoints,
     /// Clock that deadlines and recorded times are taken from.
     pub clock: SharedClock,
     /// Seed of the random numbers that spread out the pauses before retries.
@@ -66,32 +77,6 @@ pub struct Options {
     pub stalls: StallDetector,
     /// Counters of the leader; with the default nobody reads them.
     pub metrics: Metrics,
-}
-
-/// The [`Options`] without those of the storage.
-#[derive(Clone, Debug)]
-pub(crate) struct Config {
-    pub(crate) node: NodeId,
-    pub(crate) fence_after: Duration,
-    pub(crate) drift: Duration,
-    pub(crate) disconnect_tolerance_max: Duration,
-    pub(crate) ledger: Option<SharedLedger>,
-    pub(crate) heartbeat: Duration,
-    pub(crate) retention: Retention,
-    pub(crate) archive_backlog_bytes: Option<u64>,
-    pub(crate) queue_tasks_max: usize,
-    pub(crate) payload_inline_max: usize,
-    pub(crate) priority_ageing: Duration,
-    pub(crate) on_failure: OnFailure,
-    pub(crate) levels: watch::Receiver<Arc<Levels>>,
-    pub(crate) absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
-    /// Upper bound on the number of bytes that are appended to the log at once, so that each append fits into a segment.
-    pub(crate) append_bytes_max: usize,
-    pub(crate) clock: SharedClock,
-    pub(crate) rng_seed: u64,
-    pub(crate) stalls: StallDetector,
-    pub(crate) metrics: Metrics,
-    pub(crate) failpoints: Failpoints,
 }
 
 impl Config {
@@ -106,29 +91,10 @@ const APPEND_SHARE: (usize, usize) = (3, 4);
 
 impl Options {
     pub(crate) fn config(&self) -> Config {
-        let append_bytes_max = self.log.segment_bytes_max / APPEND_SHARE.1 * APPEND_SHARE.0;
-        Config {
-            node: self.node.clone(),
-            fence_after: self.fence_after,
-            drift: self.drift,
-            disconnect_tolerance_max: self.disconnect_tolerance_max,
-            ledger: self.ledger.clone(),
-            heartbeat: self.heartbeat,
-            retention: self.retention,
-            archive_backlog_bytes: self.archive_backlog_bytes,
-            queue_tasks_max: self.queue_tasks_max,
-            // The record, with everything else that a task may have, must fit into an append.
-            payload_inline_max: self.payload_inline_max.min(append_bytes_max / 4),
-            priority_ageing: self.priority_ageing,
-            on_failure: self.on_failure.clone(),
-            levels: self.levels.clone(),
-            absent: self.absent.clone(),
-            append_bytes_max,
-            clock: Arc::clone(&self.clock),
-            rng_seed: self.rng_seed,
-            stalls: self.stalls.clone(),
-            metrics: self.metrics.clone(),
-            failpoints: self.coord.failpoints.clone(),
-        }
+        let share = self.log.segment_bytes_max / APPEND_SHARE.1 * APPEND_SHARE.0;
+        let append_bytes_max = self.config.append_bytes_max.min(share);
+        // The record, with everything else that a task may have, must fit into an append.
+        let payload_inline_max = self.config.payload_inline_max.min(append_bytes_max / 4);
+        Config { append_bytes_max, payload_inline_max, ..self.config.clone() }
     }
 }

@@ -63,7 +63,7 @@ impl FencedLog {
             coord: options.coord.clone(),
             options: options.log.clone(),
             runtime: Arc::clone(&options.runtime),
-            clock: Arc::clone(&options.clock),
+            clock: Arc::clone(&options.config.clock),
             term,
             session: None,
             standby,

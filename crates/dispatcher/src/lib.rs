@@ -30,7 +30,7 @@ mod lifecycle;
 pub use lifecycle::{RecoverFailure, Report};
 
 mod config;
-pub use config::Options;
+pub use config::{Config, Options};
 
 mod handle;
 pub use handle::Handle;

@@ -77,21 +77,8 @@ pub(crate) mod machine {
             recovering
         }
 
-        /// Creates a dispatcher with any storage in place of ZooKeeper, for simulations and measurements. The options for
-        /// ZooKeeper are ignored. The term of leadership counts from this call.
-        pub fn over(
-            options: &Options,
-            token: FencingToken,
-            lease: Arc<dyn Authority>,
-            storage: Box<dyn Storage>,
-            members: watch::Receiver<Arc<Vec<MemberInfo>>>,
-            runners: Arc<dyn Runners>,
-        ) -> Self {
-            Self::assemble(options.config(), token, lease, storage, members, runners)
-        }
-
-        /// Creates a dispatcher with any storage.
-        pub(crate) fn assemble(
+        /// Creates a dispatcher with any storage, for simulations and measurements. The term of leadership counts from this call.
+        pub fn assemble(
             config: Config,
             token: FencingToken,
             lease: Arc<dyn Authority>,

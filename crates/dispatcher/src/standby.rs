@@ -70,7 +70,7 @@ impl Standby {
     /// The future may be dropped. The ZooKeeper session then expires by itself.
     pub async fn read(options: &Options) -> Result<Self, StandbyError> {
         let connecting =
-            Session::connect(&options.coord, Arc::clone(&options.runtime), Arc::clone(&options.clock));
+            Session::connect(&options.coord, Arc::clone(&options.runtime), Arc::clone(&options.config.clock));
         let session = connecting.await.map_err(|error| StandbyError::Session(Box::new(error)))?;
         let session = Unfenced::new(session);
         match Self::read_on(session.link(), &Layout::of(&options.coord)).await {

@@ -106,7 +106,8 @@ async fn a_failed_start_does_not_affect_a_running_server() {
     let taken = Server::start(taken, BootClock::shared(), [0; 32]).await;
     assert!(matches!(taken, Err(StartError::Listen { .. })), "{taken:?}");
 
-    let nonsense = Options { tick: Duration::ZERO, ..options(other.path()) };
+    let mut nonsense = options(other.path());
+    nonsense.core.tick = Duration::ZERO;
     let nonsense = Server::start(nonsense, BootClock::shared(), [0; 32]).await;
     assert!(matches!(nonsense, Err(StartError::Options(_))), "{nonsense:?}");
 
@@ -122,7 +123,7 @@ async fn a_failed_start_does_not_affect_a_running_server() {
 async fn sessions_expire_with_their_ephemerals_and_are_refused_afterwards() {
     // Who waits for it does not ping either, and lives longer.
     let short = |options: &mut Options| {
-        (options.tick, options.session_timeout_max) =
+        (options.core.tick, options.core.session_timeout_max) =
             (Duration::from_millis(50), Some(Duration::from_secs(10)));
     };
     let (_dir, server) = serve(short).await;
@@ -283,7 +284,7 @@ async fn a_paused_server_continues_after_its_resume() {
 
 #[tokio::test]
 async fn sessions_survive_a_pause() {
-    let (_dir, server) = serve(|options| options.tick = Duration::from_millis(100)).await;
+    let (_dir, server) = serve(|options| options.core.tick = Duration::from_millis(100)).await;
     let request = ConnectRequest { timeout_ms: 200, ..Default::default() };
     let mut client = Client::try_connect(server.address(), &request).await.expect("a session");
     client.call(&ephemeral("/mine")).await.expect("created");

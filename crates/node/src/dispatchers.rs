@@ -51,7 +51,8 @@ impl Dispatchers {
         term: Term,
         standby: Option<dispatcher::Standby>,
     ) -> dispatcher::Dispatcher<dispatcher::Recovering> {
-        let runners = ToRunners::new(self.peers.clone(), self.node_state.clone(), self.options.node.clone());
+        let runners =
+            ToRunners::new(self.peers.clone(), self.node_state.clone(), self.options.config.node.clone());
         dispatcher::Dispatcher::new(self.options(), term, self.members.clone(), Arc::new(runners), standby)
     }
 }

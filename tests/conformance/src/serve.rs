@@ -36,7 +36,7 @@ pub(crate) struct Serve {
 /// It does not start, fails, or does not stop in order.
 pub(crate) fn run(serve: &Serve) -> anyhow::Result<()> {
     let mut options = Options::new(&serve.data_dir, serve.listen);
-    options.tick = Duration::from_millis(serve.tick_ms);
+    options.core.tick = Duration::from_millis(serve.tick_ms);
     options.snapshot_every_txns = serve.snapshot_every.unwrap_or(options.snapshot_every_txns);
     let mut seed = [0; 32];
     SysRng.try_fill_bytes(&mut seed).context("failed to get randomness")?;

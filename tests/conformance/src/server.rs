@@ -102,8 +102,8 @@ async fn keeper(
     container_check_interval: Duration,
 ) -> Result<keeper::server::Server> {
     let mut options = keeper::server::Options::new(dir.path(), address);
-    options.tick = TICK;
-    options.container_check_interval = container_check_interval;
+    options.core.tick = TICK;
+    options.core.container_check_interval = container_check_interval;
     // Often enough that a restart reads one.
     options.snapshot_every_txns = 10_000;
     // No run depends on the passwords that are drawn from this.

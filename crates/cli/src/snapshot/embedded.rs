@@ -53,7 +53,7 @@ pub(super) fn on_store<T>(
     check(data_dir, purpose)?;
     let mut options = Options::new(data_dir.join(KEEPER), (Ipv4Addr::LOCALHOST, 0).into());
     options.private = true;
-    options.tick = coordination.tick;
+    options.core.tick = coordination.tick;
     let runtime = store::runtime()?;
     let server = runtime.block_on(Server::start(options, BootClock::shared(), rand::random()));
     let server = server.map_err(|error| Failure::new(Exit::Unavailable, text::with_causes(&error)))?;

@@ -47,7 +47,7 @@ pub(super) async fn claim(link: &Link, layout: &Layout) -> Term {
 }
 
 pub(super) fn options(hosts: String) -> Options {
-    Options {
+    let config = crate::Config {
         node: "leader".parse().expect("valid"),
         fence_after: Duration::from_secs(30),
         drift: Duration::from_millis(500),
@@ -62,13 +62,18 @@ pub(super) fn options(hosts: String) -> Options {
         on_failure: Default::default(),
         levels: watch::channel(Default::default()).1,
         absent: watch::channel(Default::default()).1,
-        log: coord::log::LogOptions::default(),
-        coord: coord_options(hosts),
+        append_bytes_max: usize::MAX,
+        failpoints: failpoints::Failpoints::none(),
         stalls: lifecycle::StallDetector::default(),
         metrics: crate::Metrics::default(),
-        runtime: ClientRuntime::start().expect("a thread"),
         clock: BootClock::shared(),
         rng_seed: 1,
+    };
+    Options {
+        config,
+        log: coord::log::LogOptions::default(),
+        coord: coord_options(hosts),
+        runtime: ClientRuntime::start().expect("a thread"),
     }
 }
 

@@ -190,7 +190,7 @@ fn configuration(server: &Connections, text: &mut String) -> fmt::Result {
     writeln!(text, "secureClientPort=-1")?;
     writeln!(text, "dataDir={dir}\ndataDirSize={bytes}")?;
     writeln!(text, "dataLogDir={dir}\ndataLogSize={bytes}")?;
-    writeln!(text, "tickTime={}", options.tick.as_millis())?;
+    writeln!(text, "tickTime={}", options.core.tick.as_millis())?;
     // ZooKeeper's limit per client address, which this server does not have; 0 means unlimited.
     writeln!(text, "maxClientCnxns=0")?;
     writeln!(text, "minSessionTimeout={}", options.session_min().as_millis())?;

@@ -283,7 +283,7 @@ impl Connections {
             let Some(header) = input.first_chunk::<4>() else { break Progress::NeedsBytes };
             let announced = i32::from_be_bytes(*header);
             let Some(length) =
-                usize::try_from(announced).ok().filter(|length| *length <= self.options.frame_bytes_max)
+                usize::try_from(announced).ok().filter(|length| *length <= self.options.core.frame_bytes_max)
             else {
                 connection.phase = Phase::Cut;
                 self.warn_closed(conn, "invalid request length");
@@ -400,7 +400,7 @@ impl Connections {
         for conn in waiting_for_disk.chain(unread.map(|(conn, _)| conn)) {
             self.core.held_back(*conn, now);
         }
-        if !self.expiry_grace.may_expire(now.monotonic, self.options.tick) {
+        if !self.expiry_grace.may_expire(now.monotonic, self.options.core.tick) {
             return;
         }
         let group = &mut self.groups.gathered;

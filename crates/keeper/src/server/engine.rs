@@ -22,7 +22,7 @@ use super::control::{Control, Ending};
 use super::log::{BeforeSync, Jobs, Log, Report};
 use super::net::{self, Listener, Stream};
 use super::{Failure, LOG_PERIOD, Options, StartError};
-use crate::core::{Core, Settings};
+use crate::core::Core;
 use crate::store::{self, Store};
 
 /// Outcome of a server's run.
@@ -184,7 +184,7 @@ impl Engine {
         let sweep_every =
             options.handshake_timeout.min(options.write_timeout).min(Duration::from_secs(4)) / 4;
         let commit = Rc::new(Notify::new());
-        let core = Core::new(core_settings(&options), state, seed, connections::now(&*clock));
+        let core = Core::new(options.core.clone(), state, seed, connections::now(&*clock));
         let connections = Connections::new(
             core,
             options,
@@ -479,21 +479,6 @@ fn store_options(options: &Options) -> store::Options {
         snapshot_every_txns: options.snapshot_every_txns,
         snapshot_every_bytes: options.snapshot_every_bytes,
         ..store::Options::default()
-    }
-}
-
-pub(super) fn core_settings(options: &Options) -> Settings {
-    Settings {
-        tick: options.tick,
-        session_timeout_min: options.session_timeout_min,
-        session_timeout_max: options.session_timeout_max,
-        frame_bytes_max: options.frame_bytes_max,
-        watches_per_connection_max: options.watches_per_connection_max,
-        sessions_max: options.sessions_max,
-        container_check_interval: options.container_check_interval,
-        containers_per_minute_max: options.containers_per_minute_max,
-        container_unused_max: options.container_unused_max,
-        ..Settings::default()
     }
 }
 

@@ -30,7 +30,7 @@
 //! | open connections | [`Options::connections_max`], three quarters of the process's open files | the new connection is closed |
 //! | connections of a [private](Options::private) server whose users are not known yet | 16 | no further one is accepted |
 //! | time until a connection's first request | [`Options::handshake_timeout`] | the connection is closed |
-//! | bytes of a request | [`Options::frame_bytes_max`] | the connection is closed before the request is read |
+//! | bytes of a request | `frame_bytes_max` in [`Options::core`] | the connection is closed before the request is read |
 //! | requests of a connection that wait for the disk | [`Options::requests_outstanding_max`] | the connection is not read |
 //! | unsent bytes of a connection | [`Options::reply_bytes_pause`] | the connection is not read |
 //! | unsent bytes of a connection, which watch events can still add to | [`Options::reply_bytes_max`] | the connection is closed |
@@ -38,7 +38,7 @@
 //! | unsent and partly received bytes of all connections | [`Options::buffered_bytes_max`] | the connection with the most is closed |
 //! | transactions that wait for the disk | [`Options::group_txns_max`], or 16 MiB of requests and replies | no connection is read |
 //! | execution time of a connection's requests in one turn | 5 ms | other connections are served |
-//! | watches of a connection | [`Options::watches_per_connection_max`] | the connection is closed |
+//! | watches of a connection | `watches_per_connection_max` in [`Options::core`] | the connection is closed |
 //! | watches of all connections | 2,000,000 | the connection with the most is closed |
 //! | groups handed to the log thread | 32 | further transactions join the next group |
 //!

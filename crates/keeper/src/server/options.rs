@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::core::Settings;
+
 /// Configuration of a [`Server`](super::Server). Start from [`Options::new`] and change single fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -16,23 +18,11 @@ pub struct Options {
     /// served: their users are not known here, and a server listens beyond loopback only where the operator has said that the
     /// network is trusted (`--insecure`, `node.insecure`). Default `false`: everybody who reaches the address is served.
     pub private: bool,
-    /// Length of a tick. Session timeouts are between 2 and 20 ticks by default, and sessions expire at multiples of a tick.
-    /// Default 2 s.
-    pub tick: Duration,
-    /// Shortest session timeout. Clients that ask for a shorter timeout get this value. Default `None`: two ticks.
-    pub session_timeout_min: Option<Duration>,
-    /// Longest session timeout. Clients that ask for a longer timeout get this value. Default `None`: twenty ticks.
-    pub session_timeout_max: Option<Duration>,
+    /// The tick, and the limits on sessions, requests, watches and containers.
+    pub core: Settings,
     /// Upper bound on open connections. Further connections are closed at once. The value is capped at three quarters of the
     /// files that the process may open. Default 4,096.
     pub connections_max: usize,
-    /// Upper bound on open sessions. Default 65,536.
-    pub sessions_max: usize,
-    /// Upper bound on the watches of one connection. Default 1,000,000.
-    pub watches_per_connection_max: usize,
-    /// Upper bound on the bytes of a request, as ZooKeeper's `jute.maxbuffer`. A connection that announces a longer request
-    /// is closed. Default 1,048,575.
-    pub frame_bytes_max: usize,
     /// Upper bound on the requests of one connection that are executed and not yet answered. At the bound the connection is
     /// not read. Default 2,000.
     pub requests_outstanding_max: usize,
@@ -58,14 +48,6 @@ pub struct Options {
     /// Bytes of log after which a snapshot is written and a new log segment begins. This limits how much log the next start
     /// has to replay. Default 64 MiB.
     pub snapshot_every_bytes: u64,
-    /// Interval at which containers that have lost their last child are deleted, as ZooKeeper's
-    /// `znode.container.checkIntervalMs`. Default 60 s.
-    pub container_check_interval: Duration,
-    /// Upper bound on the containers deleted per minute, as ZooKeeper's `znode.container.maxPerMinute`. Default 10,000.
-    pub containers_per_minute_max: u32,
-    /// Time after which a container that never had a child is deleted, as ZooKeeper's
-    /// `znode.container.maxNeverUsedIntervalMs`. Default `None`: never.
-    pub container_unused_max: Option<Duration>,
 }
 
 impl Options {
@@ -75,13 +57,8 @@ impl Options {
             data_dir: data_dir.into(),
             listen,
             private: false,
-            tick: Duration::from_secs(2),
-            session_timeout_min: None,
-            session_timeout_max: None,
+            core: Settings::default(),
             connections_max: 4_096,
-            sessions_max: 65_536,
-            watches_per_connection_max: 1_000_000,
-            frame_bytes_max: 0xf_ffff,
             requests_outstanding_max: 2_000,
             reply_bytes_pause: 1 << 20,
             reply_bytes_max: 32 << 20,
@@ -92,20 +69,17 @@ impl Options {
             stop_timeout: Duration::from_secs(3),
             snapshot_every_txns: 100_000,
             snapshot_every_bytes: 64 << 20,
-            container_check_interval: Duration::from_secs(60),
-            containers_per_minute_max: 10_000,
-            container_unused_max: None,
         }
     }
 
     /// Returns the shortest session timeout, with the default filled in.
     pub fn session_min(&self) -> Duration {
-        self.session_timeout_min.unwrap_or(self.tick * 2)
+        self.core.session_timeout_min.unwrap_or(self.core.tick * 2)
     }
 
     /// Returns the longest session timeout, with the default filled in.
     pub fn session_max(&self) -> Duration {
-        self.session_timeout_max.unwrap_or(self.tick * 20)
+        self.core.session_timeout_max.unwrap_or(self.core.tick * 20)
     }
 
     /// Checks that all values are in range and do not contradict each other.
@@ -115,7 +89,7 @@ impl Options {
     pub fn validate(&self) -> Result<(), InvalidOptions> {
         let positive = [
             ("connections_max", self.connections_max),
-            ("sessions_max", self.sessions_max),
+            ("sessions_max", self.core.sessions_max),
             ("requests_outstanding_max", self.requests_outstanding_max),
             ("reply_bytes_pause", self.reply_bytes_pause),
             ("group_txns_max", self.group_txns_max),
@@ -127,13 +101,13 @@ impl Options {
             ("handshake_timeout", self.handshake_timeout),
             ("write_timeout", self.write_timeout),
             ("stop_timeout", self.stop_timeout),
-            ("container_check_interval", self.container_check_interval),
+            ("container_check_interval", self.core.container_check_interval),
         ];
         if let Some((name, _)) = waits.iter().find(|(_, value)| value.is_zero()) {
             return Err(InvalidOptions::Zero(name));
         }
         let every = [
-            ("containers_per_minute_max", u64::from(self.containers_per_minute_max)),
+            ("containers_per_minute_max", u64::from(self.core.containers_per_minute_max)),
             ("snapshot_every_txns", self.snapshot_every_txns),
             ("snapshot_every_bytes", self.snapshot_every_bytes),
         ];
@@ -144,15 +118,15 @@ impl Options {
             return Err(InvalidOptions::NoDataDir);
         }
         // With the upper bound, twenty ticks in milliseconds fit into the protocol's 32-bit timeout.
-        if self.tick < Duration::from_millis(1) || self.tick > Duration::from_secs(3_600) {
-            return Err(InvalidOptions::Tick(self.tick));
+        if self.core.tick < Duration::from_millis(1) || self.core.tick > Duration::from_secs(3_600) {
+            return Err(InvalidOptions::Tick(self.core.tick));
         }
         let (min, max) = (self.session_min(), self.session_max());
         if min < Duration::from_millis(1) || min > max || max > Duration::from_millis(i32::MAX as u64) {
             return Err(InvalidOptions::SessionTimeouts { min, max });
         }
-        if !(1_024..=64 << 20).contains(&self.frame_bytes_max) {
-            return Err(InvalidOptions::FrameBytes(self.frame_bytes_max));
+        if !(1_024..=64 << 20).contains(&self.core.frame_bytes_max) {
+            return Err(InvalidOptions::FrameBytes(self.core.frame_bytes_max));
         }
         if self.reply_bytes_max < self.reply_bytes_pause || self.buffered_bytes_max < self.reply_bytes_max {
             return Err(InvalidOptions::ReplyBytes);
@@ -206,17 +180,17 @@ mod tests {
             let error = options.validate().expect_err("it is nonsense").to_string();
             assert!(error.contains(expected), "{error}");
         };
-        check(|options| options.tick = Duration::ZERO, "tick");
-        check(|options| options.tick = Duration::from_secs(86_400), "tick");
+        check(|options| options.core.tick = Duration::ZERO, "tick");
+        check(|options| options.core.tick = Duration::from_secs(86_400), "tick");
         check(|options| options.connections_max = 0, "connections_max");
         check(|options| options.write_timeout = Duration::ZERO, "write_timeout");
         check(|options| options.snapshot_every_txns = 0, "snapshot_every_txns");
-        check(|options| options.container_check_interval = Duration::ZERO, "container_check_interval");
-        check(|options| options.containers_per_minute_max = 0, "containers_per_minute_max");
+        check(|options| options.core.container_check_interval = Duration::ZERO, "container_check_interval");
+        check(|options| options.core.containers_per_minute_max = 0, "containers_per_minute_max");
         check(|options| options.snapshot_every_bytes = 0, "snapshot_every_bytes");
         check(|options| options.data_dir = PathBuf::new(), "data directory");
-        check(|options| options.session_timeout_min = Some(Duration::from_secs(41)), "must not exceed");
-        check(|options| options.frame_bytes_max = 100, "1 KiB");
+        check(|options| options.core.session_timeout_min = Some(Duration::from_secs(41)), "must not exceed");
+        check(|options| options.core.frame_bytes_max = 100, "1 KiB");
         check(|options| options.reply_bytes_max = 1, "buffer limits");
     }
 }

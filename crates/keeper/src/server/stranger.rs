@@ -19,7 +19,6 @@ use super::Options;
 use super::admin_commands::AdminCommand;
 use super::connection::Connection;
 use super::connections::{self, Connections};
-use super::engine::core_settings;
 use crate::core::Core;
 use crate::state::State;
 use crate::wire::{ConnectRequest, ConnectResponse, ReplyHeader, connect_request_frame, take_frame};
@@ -71,7 +70,7 @@ fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 2181));
     let options = Options::new("/dev/null", address);
     let clock: SharedClock = Arc::new(ManualClock::default());
-    let core = Core::new(core_settings(&options), State::new(), [3; 32], connections::now(&*clock));
+    let core = Core::new(options.core.clone(), State::new(), [3; 32], connections::now(&*clock));
     let commit = Rc::new(Notify::new());
     let connections = Connections::new(core, options, address, Arc::default(), clock, Rc::clone(&commit));
     let connections = Rc::new(RefCell::new(connections));

@@ -129,7 +129,7 @@ async fn no_session_expires_because_a_slow_disk_stops_reading() {
     for change in cases {
         let (permits, hook) = gate();
         let (_dir, server) =
-            start(|options| (options.tick = Duration::from_millis(50), change(options)).1, hook).await;
+            start(|options| (options.core.tick = Duration::from_millis(50), change(options)).1, hook).await;
         permits.send(()).expect("the log thread waits");
         let request = ConnectRequest { timeout_ms: 100, ..Default::default() };
         let mut client = Client::try_connect(server.address(), &request).await.expect("a session");

@@ -29,7 +29,7 @@ impl Resources {
         coordination.embedded.then(|| {
             let data_dir = self.data_dir.path().join("keeper");
             let mut options = keeper::server::Options::new(data_dir, coordination.embedded_listen);
-            options.tick = coordination.tick;
+            options.core.tick = coordination.tick;
             // Read access to the tasks in ZooKeeper would bypass the access rules of the API.
             options.private = *self.gate.mode() != Mode::Open;
             options
@@ -205,7 +205,7 @@ impl Resources {
         failsafe: &failsafe::Handle,
     ) -> dispatcher::Options {
         let tasks = &self.config.tasks;
-        dispatcher::Options {
+        let config = dispatcher::Config {
             node: self.config.node.id.clone(),
             fence_after: tasks.fence_after,
             disconnect_tolerance_max: tasks.disconnect_tolerance_max,
@@ -235,6 +235,15 @@ impl Resources {
             levels: membership.levels(),
             absent: membership.absent(),
             payload_inline_max: PAYLOAD_INLINE_MAX,
+            append_bytes_max: usize::MAX,
+            failpoints: self.failpoints.clone(),
+            clock: Arc::clone(&self.clock),
+            rng_seed,
+            stalls: self.stalls.dispatcher.clone(),
+            metrics: self.counters.dispatcher.clone(),
+        };
+        dispatcher::Options {
+            config,
             log: coord::log::LogOptions {
                 budget_bytes: tasks.log_bytes_budget,
                 reserve_bytes: tasks.log_bytes_reserve,
@@ -242,10 +251,6 @@ impl Resources {
             },
             coord: self.coord_options(&self.stalls.dispatcher),
             runtime: Arc::clone(&self.runtime),
-            clock: Arc::clone(&self.clock),
-            rng_seed,
-            stalls: self.stalls.dispatcher.clone(),
-            metrics: self.counters.dispatcher.clone(),
         }
     }
 

@@ -165,7 +165,7 @@ fn copy_files(from: &Path, to: &Path) {
 
 async fn serve(dir: &Path, zoo: Zoo, address: SocketAddrV4) -> Result<Server, String> {
     let mut options = Options::new(dir, address.into());
-    options.tick = zoo.tick;
+    options.core.tick = zoo.tick;
     // A test has no use for secrets.
     Server::start(options, BootClock::shared(), [7; 32]).await.map_err(|error| {
         let mut text = error.to_string();
