@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clock::Instant;
 use foldhash::fast::RandomState;
-use proto::progress::Checkpoint;
 use proto::{AttemptId, Incarnation, NodeId, TaskId};
 
 use crate::attempt::{Open, Sent, attempt_id};
@@ -43,7 +42,8 @@ pub struct Attempts {
     /// Unfinished attempts by node and incarnation, which is one run of the node's daemon. No set is empty.
     on: BTreeMap<(NodeId, Incarnation), Held>,
     fence: Fence,
-    checkpoints: Checkpoints,
+    /// The checkpoints that have yet to be written to the log.
+    pub checkpoints: Checkpoints,
 }
 
 impl Attempts {
@@ -228,23 +228,6 @@ impl Attempts {
         }
     }
 
-    /// Returns the time until which a node may continue without contact with the leader because of a planned restart. None if no
-    /// restart is planned.
-    pub fn extended_until(&self, node: &NodeId) -> Option<Instant> {
-        self.fence.extended_until(node)
-    }
-
-    /// Records that a heartbeat of this incarnation is acknowledged now, which renews its right to run attempts.
-    pub fn acknowledged(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant) {
-        self.fence.acknowledged(node, incarnation, now);
-    }
-
-    /// Lets a node continue for longer without contact with the leader, because it is about to be restarted. `received` is the time
-    /// at which its heartbeat arrived.
-    pub fn extend(&mut self, node: &NodeId, received: Instant, right: Duration) {
-        self.fence.extend(node, received, right);
-    }
-
     /// Returns the fence, for queries.
     #[inline]
     pub const fn fence(&self) -> &Fence {
@@ -256,11 +239,6 @@ impl Attempts {
         &mut self.fence
     }
 
-    /// Removes the expired extensions for planned restarts, and returns their nodes.
-    pub fn expire_extensions(&mut self, now: Instant) -> Vec<NodeId> {
-        self.fence.expire_extensions(now)
-    }
-
     /// Removes the heartbeat times of incarnations that can run nothing any more. Those for which `keep` is true
     /// are retained.
     pub fn prune_responses(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
@@ -269,22 +247,6 @@ impl Attempts {
             on.contains_key(&(node.clone(), incarnation)) || keep(node, incarnation)
         });
         self.fence.retain_ended_extensions(|node| on.range(incarnations(node)).next().is_some());
-    }
-
-    /// Stores the newest checkpoint of an attempt, to be written to the log later.
-    pub fn note_checkpoint(&mut self, now: Instant, attempt: AttemptId, checkpoint: Checkpoint) {
-        self.checkpoints.note(now, attempt, checkpoint);
-    }
-
-    /// Returns the next checkpoint whose time to be written has come, and treats it as written.
-    pub fn next_checkpoint(&mut self, now: Instant) -> Option<(AttemptId, Checkpoint)> {
-        self.checkpoints.take_due(now)
-    }
-
-    /// Removes the checkpoint of an ended attempt. Returns it if it has not been written to the log yet.
-    #[inline]
-    pub fn last_checkpoint(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
-        self.checkpoints.close(attempt)
     }
 }
 

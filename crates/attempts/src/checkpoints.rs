@@ -13,7 +13,7 @@ pub(crate) const SAVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Checkpoints that attempts have reported and that have yet to be written to the log.
 #[derive(Debug, Default)]
-pub(crate) struct Checkpoints {
+pub struct Checkpoints {
     kept: BTreeMap<AttemptId, Kept>,
     due: BTreeSet<(Instant, AttemptId)>,
 }
@@ -26,7 +26,8 @@ struct Kept {
 }
 
 impl Checkpoints {
-    pub(crate) fn note(&mut self, now: Instant, attempt: AttemptId, checkpoint: Checkpoint) {
+    /// Stores the newest checkpoint of an attempt, to be written to the log later.
+    pub fn note(&mut self, now: Instant, attempt: AttemptId, checkpoint: Checkpoint) {
         let kept = self.kept.entry(attempt).or_default();
         let due = match &kept.unsaved {
             Some((_, due)) => *due,
@@ -36,7 +37,8 @@ impl Checkpoints {
         self.due.insert((due, attempt));
     }
 
-    pub(crate) fn take_due(&mut self, now: Instant) -> Option<(AttemptId, Checkpoint)> {
+    /// Returns the next checkpoint that is due to be written, and treats it as written.
+    pub fn take_due(&mut self, now: Instant) -> Option<(AttemptId, Checkpoint)> {
         let &(due, attempt) = self.due.first().filter(|(due, _)| *due <= now)?;
         self.due.remove(&(due, attempt));
         let kept = self.kept.get_mut(&attempt)?;
@@ -45,7 +47,7 @@ impl Checkpoints {
     }
 
     /// Removes the checkpoint of an ended attempt. Returns it if it has not been written to the log yet.
-    pub(crate) fn close(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
+    pub fn close(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
         let (checkpoint, due) = self.kept.remove(&attempt)?.unsaved?;
         self.due.remove(&(due, attempt));
         Some(checkpoint)

@@ -11,5 +11,6 @@ mod sessions;
 
 pub use self::attempt::{Budget, Open, Sent, attempt_id};
 pub use self::attempts::{Attempts, Held};
+pub use self::checkpoints::Checkpoints;
 pub use self::fence::{Fence, millis};
 pub use self::sessions::{OpenSync, Sessions, Worker, WorkerId, worker_name};

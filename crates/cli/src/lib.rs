@@ -230,10 +230,7 @@ fn on_client(
 
 /// Runs `action` on the calling thread.
 fn on_runtime<T>(action: impl AsyncFnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::Failure, format!("cannot start the async runtime: {error}")))?;
+    let runtime = store::runtime()?;
     let done = runtime.block_on(action());
     // A name lookup or a read that still waits must not delay the exit.
     runtime.shutdown_background();

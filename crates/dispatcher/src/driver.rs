@@ -13,7 +13,6 @@ mod restore;
 mod workers;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,12 +162,6 @@ pub(crate) struct Driver {
     /// The time at which a rate limit allows another start. Waiting for the next tick would lower a rate per second by a tenth.
     rate_timer: Option<tokio::time::Instant>,
     broken: bool,
-}
-
-impl fmt::Debug for Driver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Driver").field("node", &self.parts.node).finish_non_exhaustive()
-    }
 }
 
 impl Driver {

@@ -125,11 +125,7 @@ impl Report {
     /// Returns the result in one sentence. `of` is what was examined, such as "this machine".
     pub fn summary(&self, of: &str) -> String {
         let errors = self.findings.iter().filter(|finding| finding.severity == Severity::Error).count();
-        let counted = |count: usize, what: &str| match count {
-            0 => None,
-            1 => Some(format!("1 {what}")),
-            _ => Some(format!("{count} {what}s")),
-        };
+        let counted = |count: usize, what: &str| (count > 0).then(|| text::plural(count, what));
         let counts =
             [counted(errors, "error"), counted(self.findings.len().saturating_sub(errors), "warning")];
         match text::and(&counts.into_iter().flatten().collect::<Vec<_>>()) {

@@ -275,12 +275,7 @@ impl Api for ApiServer {
                 format!("priority {priority} is out of range: expected -100 to 100"),
             ));
         }
-        let Some(quorum) = self.node_state.quorum() else {
-            return Err(ApiError::new(
-                ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet; see taskd cluster status",
-            ));
-        };
+        let quorum = self.joined_quorum()?;
         quorum.set_priority(node, priority).await.map_err(|error| priority_failed(&error))
     }
 

@@ -70,7 +70,8 @@ mod error;
 pub use error::{ConnectFailure, ForgetError, JoinError, JoinFailure, PriorityError, UpgradeError};
 
 pub use election::{
-    FailedTerm, Generation, HandoverError, HoldDown, InvalidUuid, MemberUuid, Reach, TermRecord, Terms,
+    FailedTerm, Generation, HandoverError, HoldDown, InvalidUuid, MemberUuid, Reach, Standing, TermRecord,
+    Terms,
 };
 
 mod calls;

@@ -50,7 +50,7 @@ impl OutdatedNodes {
     }
 }
 
-fn level_of(member: &Member) -> MemberLevel {
+pub(crate) fn level_of(member: &Member) -> MemberLevel {
     MemberLevel { node: member.node.clone(), release: member.version.clone(), level: member.level }
 }
 

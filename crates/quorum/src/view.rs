@@ -7,7 +7,7 @@ use std::time::Duration;
 use clock::Instant;
 use coord::{Link, LinkState, SessionId, Term};
 use election::{Generation, Reach, Terms};
-use proto::level::{Levels, MemberLevel};
+use proto::level::Levels;
 use proto::status::AbsentNode;
 use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
 use tokio::sync::watch;
@@ -259,12 +259,7 @@ pub struct View {
 impl View {
     /// Returns the level of the cluster, and the highest level that each member supports.
     pub fn levels(&self) -> Levels {
-        let members = self.members.iter().map(|member| MemberLevel {
-            node: member.node.clone(),
-            release: member.version.clone(),
-            level: member.level,
-        });
-        Levels { cluster: self.level, members: members.collect() }
+        Levels { cluster: self.level, members: self.members.iter().map(crate::upgrade::level_of).collect() }
     }
 }
 

@@ -16,10 +16,7 @@ const THREAD_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    match task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(io::Error::other(error)),
-    }
+    task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Like [`blocking`], but returns an error if no thread is available within [`THREAD_WAIT_MAX`]; `work` then never runs.

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use proto::message::UPGRADE_HINT;
 use serde::Deserialize;
 
+pub(super) use super::reading::Entry as Record;
+
 /// First bytes of every segment.
 const MAGIC: [u8; 4] = *b"TLOG";
 
@@ -37,15 +39,6 @@ pub(super) struct Header {
     pub(super) sequence: u64,
     /// Position of the oldest segment that still exists once this one is written.
     pub(super) oldest: u64,
-}
-
-/// Log record: the complete state of one key, which replaces all earlier records of the key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) key: u128,
-    pub(super) revision: u64,
-    /// The encoded state; `None` for a deleted key.
-    pub(super) body: Option<Bytes>,
 }
 
 /// Reason why a segment cannot be decoded.
@@ -118,36 +111,13 @@ impl Encoder {
         buffer.extend_from_slice(b"\x83\xa3key\xc4\x10");
         buffer.extend_from_slice(&key.to_be_bytes());
         buffer.extend_from_slice(b"\xa8revision");
-        match revision {
-            0..=0x7f => buffer.push(revision as u8),
-            0x80..=0xff => buffer.extend_from_slice(&[0xcc, revision as u8]),
-            0x100..=0xffff => {
-                buffer.push(0xcd);
-                buffer.extend_from_slice(&(revision as u16).to_be_bytes());
-            }
-            0x1_0000..=0xffff_ffff => {
-                buffer.push(0xce);
-                buffer.extend_from_slice(&(revision as u32).to_be_bytes());
-            }
-            _ => {
-                buffer.push(0xcf);
-                buffer.extend_from_slice(&revision.to_be_bytes());
-            }
-        }
+        // Writing to a vector cannot fail.
+        let _ = rmp::encode::write_uint(buffer, revision);
         buffer.extend_from_slice(b"\xa4body");
-        match body.map(<[u8]>::len) {
+        match body {
             None => buffer.push(0xc0),
-            Some(len @ ..=0xff) => buffer.extend_from_slice(&[0xc4, len as u8]),
-            Some(len @ 0x100..=0xffff) => {
-                buffer.push(0xc5);
-                buffer.extend_from_slice(&(len as u16).to_be_bytes());
-            }
-            Some(len) => {
-                buffer.push(0xc6);
-                buffer.extend_from_slice(&(len as u32).to_be_bytes());
-            }
+            Some(body) => _ = rmp::encode::write_bin(buffer, body),
         }
-        buffer.extend_from_slice(body.unwrap_or_default());
         self.records += 1;
     }
 

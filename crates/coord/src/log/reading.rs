@@ -99,12 +99,7 @@ impl RawSegment {
     /// # Errors
     /// Fails if the bytes are damaged, or written by a newer release.
     pub fn decode(&self) -> Result<Segment, UnreadableSegment> {
-        let (header, records) = codec::decode(&self.bytes)?;
-        let entries = records
-            .into_iter()
-            .map(|record| Entry { key: record.key, revision: record.revision, body: record.body })
-            .collect();
-        let codec::Header { epoch, writer, sequence, oldest } = header;
+        let (codec::Header { epoch, writer, sequence, oldest }, entries) = codec::decode(&self.bytes)?;
         Ok(Segment { epoch, writer, sequence, oldest, entries })
     }
 }

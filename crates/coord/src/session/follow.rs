@@ -47,10 +47,7 @@ impl NodeFollower {
     pub async fn next(&mut self) -> Result<Option<Node>, Ended> {
         loop {
             self.core.due().await?;
-            let node = match self.core.read().await? {
-                Some(node) => node,
-                None => continue,
-            };
+            let Some(node) = self.core.read().await? else { continue };
             // The transaction ids also tell a node that was deleted and created again with the same content.
             let mark = |node: &Option<Node>| node.as_ref().map(|node| (node.stat.czxid, node.stat.mzxid));
             if self.seen.as_ref().map(mark) != Some(mark(&node)) {
@@ -72,11 +69,6 @@ pub struct ChildrenFollower {
 impl ChildrenFollower {
     pub(super) fn new(link: Link, path: String) -> Self {
         Self { core: Core::new(link, path), seen: None }
-    }
-
-    /// Path of the followed parent node.
-    pub fn path(&self) -> &str {
-        &self.core.path
     }
 
     /// Returns the sorted names of the present children at the first call. Later calls wait until the children have

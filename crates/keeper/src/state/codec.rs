@@ -147,10 +147,7 @@ fn read_body(input: &mut Reader<&[u8]>) -> Result<TxnBody, ReadError> {
     match input.byte()? {
         CREATE_SESSION => Ok(TxnBody::CreateSession { timeout_ms: input.int()?, password: input.array()? }),
         CLOSE_SESSION => {
-            let mut paths = Vec::new();
-            for _ in 0..input.unsigned()? {
-                paths.push(input.string()?);
-            }
+            let paths = (0..input.unsigned()?).map(|_| input.string()).collect::<Result<_, _>>()?;
             Ok(TxnBody::CloseSession { paths })
         }
         ERROR => {
@@ -158,10 +155,7 @@ fn read_body(input: &mut Reader<&[u8]>) -> Result<TxnBody, ReadError> {
             Ok(TxnBody::Error { code })
         }
         EDITS => {
-            let mut edits = Vec::new();
-            for _ in 0..input.unsigned()? {
-                edits.push(read_edit(input)?);
-            }
+            let edits = (0..input.unsigned()?).map(|_| read_edit(input)).collect::<Result<_, _>>()?;
             Ok(TxnBody::Edits(edits))
         }
         _ => Err(ReadError::Corrupt("unknown transaction type")),

@@ -59,15 +59,7 @@ impl Reader {
 
     /// Reads a string; `None` for null.
     pub(super) fn string(&mut self) -> Result<Option<String>, DecodeError> {
-        let length = self.i32()?;
-        if length == -1 {
-            return Ok(None);
-        }
-        let length = usize::try_from(length).map_err(|_| DecodeError::NegativeLength(length))?;
-        self.want(length)?;
-        let string = java_string(&self.input[..length]);
-        self.input.advance(length);
-        Ok(Some(string))
+        Ok(self.buffer()?.map(|bytes| java_string(&bytes)))
     }
 
     /// Reads a string that must not be null. `what` names it in the error.

@@ -53,10 +53,7 @@ impl Acl {
         writer.vector(list, |writer, entry| {
             writer.i32(entry.perms.0);
             writer.string(&entry.scheme);
-            match &entry.id {
-                Some(id) => writer.string(id),
-                None => writer.buffer(None),
-            }
+            writer.optional(entry.id.as_deref());
         });
     }
 }

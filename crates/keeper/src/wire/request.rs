@@ -319,15 +319,4 @@ impl MultiOp {
             Self::Check { .. } => OpCode::Check,
         }
     }
-
-    /// Returns the path of the znode that the operation applies to.
-    #[must_use]
-    pub fn path(&self) -> &str {
-        match self {
-            Self::Create(create) | Self::CreateContainer(create) | Self::CreateTtl { create, .. } => {
-                &create.path
-            }
-            Self::Delete { path, .. } | Self::SetData { path, .. } | Self::Check { path, .. } => path,
-        }
-    }
 }

@@ -80,11 +80,9 @@ impl Request {
                 create.write(writer);
                 writer.i64(*ttl);
             }
-            Self::Delete { path, version } | Self::Check { path, version } => {
-                writer.string(path);
-                writer.i32(*version);
-            }
-            Self::AddWatch { path, mode: number }
+            Self::Delete { path, version: number }
+            | Self::Check { path, version: number }
+            | Self::AddWatch { path, mode: number }
             | Self::CheckWatches { path, kind: number }
             | Self::RemoveWatches { path, kind: number } => {
                 writer.string(path);

@@ -11,6 +11,12 @@ use super::ApiServer;
 use crate::links;
 
 impl ApiServer {
+    /// Returns this node's quorum, for requests that any member serves.
+    pub(super) fn joined_quorum(&self) -> Result<quorum::Handle, ApiError> {
+        let message = "this node has not joined the cluster yet; see taskd cluster status";
+        self.node_state.quorum().ok_or_else(|| ApiError::new(ApiErrorKind::NoLeader, message))
+    }
+
     /// Removes a node from the cluster's list of known nodes.
     pub(super) async fn forget(&self, node: NodeId) -> Result<(), ApiError> {
         let Some(quorum) = self.node_state.quorum() else {

@@ -8,12 +8,7 @@ use super::ApiServer;
 
 impl ApiServer {
     pub(super) async fn accept(&self, request: AcceptRollback) -> Result<RollbackAccepted, ApiError> {
-        let Some(quorum) = self.node_state.quorum() else {
-            return Err(ApiError::new(
-                ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet; see taskd cluster status",
-            ));
-        };
+        let quorum = self.joined_quorum()?;
         quorum.accept_rollback(request).await.map_err(|error| {
             let kind = match error {
                 VerifyError::Foreign | VerifyError::Disk | VerifyError::Write(coord::WriteError::Rejected { .. }) => {

@@ -24,12 +24,7 @@ impl ApiServer {
         context: Context,
         order: FinishUpgrade,
     ) -> Result<UpgradeFinished, ApiError> {
-        let Some(quorum) = self.node_state.quorum() else {
-            return Err(ApiError::new(
-                ApiErrorKind::NoLeader,
-                "this node has not joined the cluster yet; see taskd cluster status",
-            ));
-        };
+        let quorum = self.joined_quorum()?;
         let mut finished =
             quorum.finish_upgrade(order.without).await.map_err(|error| upgrade_failed(&error))?;
         let until = Instant::now() + HEARD_WITHIN;

@@ -4,15 +4,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::Epoch;
-
-/// This node's role in the leader election, as far as it matters for the dispatcher.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoleNow {
-    Follower,
-    Elected(Epoch),
-    Suspended(Epoch),
-    Resigning(Epoch),
-}
+use quorum::Standing;
 
 /// State of the dispatcher, as far as it matters for its next start or stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,27 +31,27 @@ pub(crate) enum Next {
 ///
 /// **Invariant** The end of a term is confirmed only while no dispatcher runs or stops. The confirmation lets another node take
 /// over early, which is safe only after all work of this term has ended.
-pub(crate) fn next(role: RoleNow, slot: SlotNow, node_stops: bool) -> Next {
+pub(crate) fn next(role: Standing, slot: SlotNow, node_stops: bool) -> Next {
     match (role, slot) {
-        (RoleNow::Elected(term) | RoleNow::Suspended(term), SlotNow::Spent(epoch))
+        (Standing::Elected(term) | Standing::Suspended(term), SlotNow::Spent(epoch))
             if term == epoch && !node_stops =>
         {
             Next::Nothing
         }
         (_, SlotNow::Spent(_)) => next(role, SlotNow::Idle, node_stops),
         (_, SlotNow::Stopping) => Next::Nothing,
-        (RoleNow::Elected(epoch), SlotNow::Idle) if !node_stops => Next::Boot(epoch),
-        (RoleNow::Elected(term) | RoleNow::Suspended(term), SlotNow::Active(epoch))
+        (Standing::Elected(epoch), SlotNow::Idle) if !node_stops => Next::Boot(epoch),
+        (Standing::Elected(term) | Standing::Suspended(term), SlotNow::Active(epoch))
             if term == epoch && !node_stops =>
         {
             Next::Nothing
         }
         (_, SlotNow::Active(_)) => Next::Stop,
-        (RoleNow::Resigning(epoch), SlotNow::Idle) => Next::ReportEnded(epoch),
-        (RoleNow::Elected(epoch) | RoleNow::Suspended(epoch), SlotNow::Idle) if node_stops => {
+        (Standing::Resigning(epoch), SlotNow::Idle) => Next::ReportEnded(epoch),
+        (Standing::Elected(epoch) | Standing::Suspended(epoch), SlotNow::Idle) if node_stops => {
             Next::ReportEnded(epoch)
         }
-        (RoleNow::Follower | RoleNow::Elected(_) | RoleNow::Suspended(_), SlotNow::Idle) => Next::Nothing,
+        (Standing::Follower | Standing::Elected(_) | Standing::Suspended(_), SlotNow::Idle) => Next::Nothing,
     }
 }
 
@@ -75,8 +67,8 @@ mod tests {
     #[test]
     fn table() {
         use Next::*;
-        use RoleNow::*;
         use SlotNow::*;
+        use Standing::*;
         let (old, new) = (Epoch(3), Epoch(4));
         let rows = [
             // role, slot, node stops, what to do

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use client::net::Identity as NetIdentity;
 use proto::level::Levels;
 use proto::status::AbsentNode;
+use quorum::Standing;
 use tokio::sync::watch;
 
-use super::decide::{self, Next, RoleNow, SlotNow};
+use super::decide::{self, Next, SlotNow};
 use super::slot::Slot;
 use super::{EXTENDED_BY, Part, Returned, StopCause, Supervisor, failure_of};
 use crate::links;
@@ -105,10 +106,10 @@ impl Supervisor {
             self.stop_dispatcher();
         }
         let (role, term) = match &view.role {
-            quorum::Role::Follower => (RoleNow::Follower, None),
-            quorum::Role::Elected(term) => (RoleNow::Elected(term.token.epoch), Some(term)),
-            quorum::Role::Suspended(term) => (RoleNow::Suspended(term.token.epoch), Some(term)),
-            quorum::Role::Resigning(term) => (RoleNow::Resigning(term.token.epoch), Some(term)),
+            quorum::Role::Follower => (Standing::Follower, None),
+            quorum::Role::Elected(term) => (Standing::Elected(term.token.epoch), Some(term)),
+            quorum::Role::Suspended(term) => (Standing::Suspended(term.token.epoch), Some(term)),
+            quorum::Role::Resigning(term) => (Standing::Resigning(term.token.epoch), Some(term)),
         };
         let slot = match (&self.dispatcher, self.term) {
             (Slot::Booting { .. } | Slot::Running(_), Some(epoch)) => SlotNow::Active(epoch),

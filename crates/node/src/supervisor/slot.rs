@@ -46,6 +46,16 @@ impl<T> Slot<T> {
         }
     }
 
+    /// Cancels or prevents the component's start, and then acts like [`take_running`](Self::take_running).
+    pub(crate) fn take_to_stop(&mut self) -> Option<T> {
+        match self {
+            Self::Booting { cancel, .. } => cancel.cancel(),
+            Self::Idle => *self = Self::Done,
+            Self::Running(_) | Self::Stopping { .. } | Self::Done => {}
+        }
+        self.take_running()
+    }
+
     /// Aborts the background task that starts or stops the component. The caller still has to wait for its end.
     pub(crate) fn abort(&self) {
         if let Self::Booting { abort, .. } | Self::Stopping { abort } = self {

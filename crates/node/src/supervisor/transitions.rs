@@ -38,10 +38,8 @@ impl QuorumFailure {
     fn is_permanent(&self) -> bool {
         match self {
             Self::Connect(quorum::ConnectFailure::Failed { source, .. }) => !source.is_transient(),
-            Self::Join(quorum::JoinFailure::Failed { source, .. }) => !source.is_transient(),
-            Self::Connect(quorum::ConnectFailure::Cancelled) | Self::Join(quorum::JoinFailure::Cancelled) => {
-                false
-            }
+            Self::Connect(quorum::ConnectFailure::Cancelled) => false,
+            Self::Join(failure) => failure.is_foreign_cluster(),
         }
     }
 
@@ -229,12 +227,7 @@ impl Supervisor {
     }
 
     pub(super) fn stop_runner(&mut self) {
-        match &self.runner {
-            Slot::Booting { cancel, .. } => cancel.cancel(),
-            Slot::Idle => self.runner = Slot::Done,
-            Slot::Running(_) | Slot::Stopping { .. } | Slot::Done => {}
-        }
-        if let Some(running) = self.runner.take_running() {
+        if let Some(running) = self.runner.take_to_stop() {
             let within = self.stop_timeout(RUNNER_BY);
             let leave = self.stopping.as_ref().is_some_and(|stopping| stopping.leave);
             let abort = self.begin(Part::Runner, "shutdown", async move {
@@ -261,12 +254,7 @@ impl Supervisor {
     }
 
     pub(super) fn stop_quorum(&mut self) {
-        match &self.quorum {
-            Slot::Booting { cancel, .. } => cancel.cancel(),
-            Slot::Idle => self.quorum = Slot::Done,
-            Slot::Running(_) | Slot::Stopping { .. } | Slot::Done => {}
-        }
-        if let Some(running) = self.quorum.take_running() {
+        if let Some(running) = self.quorum.take_to_stop() {
             let within = self.stop_timeout(QUORUM_BY);
             let abort = self.begin(Part::Quorum, "shutdown", async move {
                 let stopped = running.stop(within).await;

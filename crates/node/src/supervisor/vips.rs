@@ -105,12 +105,7 @@ impl Supervisor {
 
     /// Stops the component for virtual IPs, which removes its addresses from this machine.
     pub(super) fn stop_vips(&mut self) {
-        match &self.vips {
-            Slot::Booting { cancel, .. } => cancel.cancel(),
-            Slot::Idle => self.vips = Slot::Done,
-            Slot::Running(_) | Slot::Stopping { .. } | Slot::Done => {}
-        }
-        if let Some(serving) = self.vips.take_running() {
+        if let Some(serving) = self.vips.take_to_stop() {
             let within = self.stop_timeout(VIPS_BY);
             let failpoints = self.options.failpoints.clone();
             let abort = self.begin(Part::Vips, "shutdown", async move {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::Epoch;
-use proto::level::{Levels, MemberLevel};
+use proto::level::Levels;
 
 use super::Driver;
 use crate::protection::{Nodes, obstacle, protect_until_done};
@@ -47,11 +47,7 @@ impl Driver {
     /// are refused when they join, with what to do.
     fn nodes(&self, is_open: bool) -> Nodes<'_> {
         let members: Vec<_> = self.members.values().collect();
-        let levels = members.iter().map(|member| MemberLevel {
-            node: member.node.clone(),
-            release: member.version.clone(),
-            level: member.level,
-        });
+        let levels = members.iter().copied().map(crate::upgrade::level_of);
         let levels = Levels { cluster: CREDENTIALS_LEVEL, members: levels.collect() };
         let mut away = BTreeSet::new();
         if is_open {

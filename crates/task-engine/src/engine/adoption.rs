@@ -56,7 +56,7 @@ impl Engine {
         let right = usual + more.min(EXTENSION_MAX);
         self.db.extend(node, right);
         // The right counts from the sending of the heartbeat, which lies in the past already.
-        self.attempts.extend(node, now.at, right);
+        self.attempts.fence_mut().extend(node, now.at, right);
         tracing::info!(target: "dispatcher::adoption", %node, ?right, "node is restarting; extended the fence of its running attempts");
         right
     }
@@ -75,7 +75,7 @@ impl Engine {
 
     /// Removes the expired extensions for planned restarts.
     pub(super) fn expire_extensions(&mut self, now: Now) {
-        for node in self.attempts.expire_extensions(now.at) {
+        for node in self.attempts.fence_mut().expire_extensions(now.at) {
             self.db.end_extension(&node);
             self.fleet.check_gone();
         }
@@ -88,6 +88,6 @@ impl Engine {
             .fleet
             .get(node)
             .is_some_and(|runner| runner.member.is_some() && runner.member != runner.incarnation);
-        back || self.attempts.extended_until(node).is_some_and(|until| now.at < until)
+        back || self.attempts.fence().extended_until(node).is_some_and(|until| now.at < until)
     }
 }

@@ -75,7 +75,7 @@ impl Engine {
 
     /// Records that the response to a heartbeat is sent now.
     pub fn acknowledged(&mut self, now: Now, node: &NodeId, incarnation: Incarnation) {
-        self.attempts.acknowledged(node, incarnation, now.at);
+        self.attempts.fence_mut().acknowledged(node, incarnation, now.at);
         self.fleet.acknowledged(node, incarnation, now.at);
     }
 

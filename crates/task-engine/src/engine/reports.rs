@@ -48,10 +48,10 @@ impl Engine {
             self.db.note_progress(attempt.task, progress);
             if let Some(checkpoint) = checkpoint.filter(|kept| kept.as_bytes().len() <= CHECKPOINT_BYTES_MAX)
             {
-                self.attempts.note_checkpoint(now.at, attempt, checkpoint);
+                self.attempts.checkpoints.note(now.at, attempt, checkpoint);
             }
         }
-        while let Some((attempt, checkpoint)) = self.attempts.next_checkpoint(now.at) {
+        while let Some((attempt, checkpoint)) = self.attempts.checkpoints.take_due(now.at) {
             self.save_checkpoint(attempt, checkpoint);
         }
     }
@@ -59,7 +59,7 @@ impl Engine {
     /// Stores the newest checkpoint of an ended attempt in its task, so that the next attempt can continue from it. `last` is the
     /// checkpoint that the runner reported with the end, if there is one.
     pub(super) fn close_checkpoint(&mut self, attempt: AttemptId, last: Option<Checkpoint>) {
-        let unsaved = self.attempts.last_checkpoint(attempt);
+        let unsaved = self.attempts.checkpoints.close(attempt);
         let last = last.filter(|kept| kept.as_bytes().len() <= CHECKPOINT_BYTES_MAX).or(unsaved);
         let Some(last) = last else { return };
         let present = self.db.get(attempt.task).is_some_and(|task| {

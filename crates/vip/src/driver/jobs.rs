@@ -39,6 +39,11 @@ pub(super) enum Job {
     Disowned,
 }
 
+/// Returns the result of an acquisition that has failed for the reason `why`.
+fn not_taken(service: &ServiceName, ticket: Ticket, why: &str) -> Job {
+    Job::Taken(service.clone(), ticket, Box::new(Err(Refused::Failed(why.to_owned()))))
+}
+
 impl Driver {
     pub(super) fn spawn(
         &mut self,
@@ -91,11 +96,9 @@ impl Driver {
         take: Uuid,
     ) {
         let name = service.clone();
-        let failed =
-            |why: &str| Job::Taken(name.clone(), ticket, Box::new(Err(Refused::Failed(why.to_owned()))));
-        let on_crash = failed("the operation panicked");
+        let on_crash = not_taken(service, ticket, "the operation panicked");
         let Some(connected) = &self.connected else {
-            let job = failed("no ZooKeeper session");
+            let job = not_taken(service, ticket, "no ZooKeeper session");
             return self.spawn("service acquisition", on_crash, async move { job });
         };
         let (store, member, clock) =
@@ -129,11 +132,7 @@ impl Driver {
         grace: Duration,
     ) {
         let (name, take, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
-        let on_crash = Job::Taken(
-            name.clone(),
-            ticket,
-            Box::new(Err(Refused::Failed("the operation panicked".to_owned()))),
-        );
+        let on_crash = not_taken(service, ticket, "the operation panicked");
         let store = self.connected.as_ref().map(|connected| connected.store.clone());
         // Without the old take, a release after a failure works whichever version `term` has.
         let taken = self.services.get_mut(service).and_then(|local| local.taken.take());
@@ -152,17 +151,13 @@ impl Driver {
 
     pub(super) fn resume(&mut self, service: &ServiceName, ticket: Ticket) {
         let (name, resume, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
-        let crashed = Err(Refused::Failed("the operation panicked".to_owned()));
+
         let session = self.connected.as_ref().map(|it| (it.store.clone(), it.control.member.clone()));
         let taken = self.services.get(service).and_then(|local| local.taken.clone());
         let incarnation = self.options.incarnation;
-        self.spawn("service resumption", Job::Taken(name.clone(), ticket, Box::new(crashed)), async move {
+        self.spawn("service resumption", not_taken(service, ticket, "the operation panicked"), async move {
             let Some(((store, member), taken)) = session.zip(taken) else {
-                return Job::Taken(
-                    name,
-                    ticket,
-                    Box::new(Err(Refused::Failed("no ZooKeeper session".to_owned()))),
-                );
+                return not_taken(&name, ticket, "no ZooKeeper session");
             };
             let holder = Holder { node: taken.node.clone(), incarnation, take: taken.take };
             let result = match store.resume(taken, &holder, &member, resume).await {

@@ -7,7 +7,7 @@ use tokio::task::AbortHandle;
 use uuid::Uuid;
 
 use super::{Driver, Notice};
-use crate::holder::{Event, LeaseNow, Taken};
+use crate::holder::{Event, Taken};
 
 /// Lease under which this node may have the addresses of a service that it has taken.
 #[derive(Debug)]
@@ -56,14 +56,11 @@ impl Driver {
             return;
         }
         let has_ended = self.connected.as_ref().is_some_and(|it| it.state.borrow().ended().is_some());
-        let now = match state {
-            LeaseState::Held => LeaseNow::Held,
-            LeaseState::Lapsed => LeaseNow::Lapsed,
-            // The lease can report the end of the session first. Unlike a changed `holder` or `term`, that need not end the tenure.
-            LeaseState::Lost { .. } if has_ended => return self.session_over(),
-            LeaseState::Lost { reason } => LeaseNow::Lost(reason.clone()),
-        };
-        self.feed(service, Event::Lease(now));
+        // The lease can report the end of the session first. Unlike a changed `holder` or `term`, that need not end the tenure.
+        if has_ended && matches!(state, LeaseState::Lost { .. }) {
+            return self.session_over();
+        }
+        self.feed(service, Event::Lease(state.clone()));
     }
 
     /// Extends the leases of all held services, because the coordination service has confirmed them. `sent` is the time of the

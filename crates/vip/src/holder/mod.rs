@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clock::Instant;
+use coord::LeaseState;
 use proto::NodeId;
 use proto::failsafe::Denial;
 use uuid::Uuid;
@@ -119,14 +120,6 @@ pub(crate) enum PutEnd {
     Refused(String),
 }
 
-/// State of this node's lease on a service that it has taken.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseNow {
-    Held,
-    Lapsed,
-    Lost(String),
-}
-
 /// Event for the state machine of a service, [`Core`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
@@ -154,7 +147,7 @@ pub(crate) enum Event {
     /// Answer to [`Effect::Take`], [`Effect::Retake`] or [`Effect::Resume`]: whether this node has the service now.
     Taken(Ticket, Result<Taken, Refused>),
     /// The state of the lease on the service changed.
-    Lease(LeaseNow),
+    Lease(LeaseState),
     /// The coordination service confirmed the lease, which now ends `remaining` from now. The confirming request was sent at `sent`.
     LeaseExtended { sent: Instant, remaining: Duration },
     /// The result of a request for promises for this [tenure](Core::wanted_promise): the time until which all nodes have promised.

@@ -8,13 +8,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use clock::Instant;
+use coord::LeaseState;
 use failpoints::{Bug, Failpoints};
 use proto::NodeId;
 use proto::vip::LocalPhase;
 
 use self::tenure::{InKernel, Tenure};
 use self::turn::{TAKE_AGAIN, TAKE_MAX};
-use super::{Assigned, Effect, Event, FAILSAFE_PROMISED, LeaseNow, ServiceLedger, Session, Ticket, Tickets};
+use super::{Assigned, Effect, Event, FAILSAFE_PROMISED, ServiceLedger, Session, Ticket, Tickets};
 use crate::net::Foreign;
 use crate::store::Term;
 
@@ -325,7 +326,7 @@ impl Core {
                 }
                 Err(_) => {}
             },
-            Event::Lease(LeaseNow::Lost(why)) if !self.injects(Bug::KeepOnWithoutSession) => {
+            Event::Lease(LeaseState::Lost { reason: why }) if !self.injects(Bug::KeepOnWithoutSession) => {
                 if matches!(&self.state, State::Taken(tenure) if !tenure.is_detached()) {
                     self.lost(&why);
                 }

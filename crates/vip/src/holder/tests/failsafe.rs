@@ -1,5 +1,6 @@
 //! Claims, promises and resumed tenures.
 
+use coord::LeaseState;
 use promises::{Ledger, SharedLedger, Standing};
 use proto::failsafe::{Denial, Peer, PromiseRequest, Subject};
 use proto::vip::{LocalPhase, ServiceName};
@@ -233,7 +234,7 @@ fn a_lost_response_and_stale_events_do_not_end_a_resumed_tenure() {
     let (_, mut core) = detached();
     let stale_denial = answer(&core, Err(Denial { reason: String::new(), is_superseded: true }));
     let first = ticket(&core.step(Event::Session(Some(2)), at(11_100)));
-    core.step(Event::Lease(LeaseNow::Lost("the session expired".to_owned())), at(11_100));
+    core.step(Event::Lease(LeaseState::Lost { reason: "the session expired".to_owned() }), at(11_100));
     core.step(Event::Taken(first, Err(Refused::Failed("no response".to_owned()))), at(11_200));
     let own = Term::Held { node: node("n1"), take: taken().take, grace: GRACE };
     core.step(Event::Term(Some((4, own))), at(11_210));
@@ -245,7 +246,8 @@ fn a_lost_response_and_stale_events_do_not_end_a_resumed_tenure() {
     }
     assert!(core.may_announce() && core.wanted_promise().is_none() && core.note().is_none());
 
-    let effects = core.step(Event::Lease(LeaseNow::Lost("the term was edited".to_owned())), at(12_700));
+    let effects =
+        core.step(Event::Lease(LeaseState::Lost { reason: "the term was edited".to_owned() }), at(12_700));
     assert!(effects.contains(&Effect::Remove) && core.wanted_promise().is_none(), "{effects:?}");
 }
 

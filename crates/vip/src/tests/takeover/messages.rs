@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use coord::LeaseState;
 use rand::{Rng, RngExt};
 use uuid::Uuid;
 
 use super::service::Doc;
 use super::simulation::*;
 use crate::holder::timing::{Remaining, overdue_after};
-use crate::holder::{Event, LeaseNow, Refused, Taken};
+use crate::holder::{Event, Refused, Taken};
 use crate::store::Term;
 
 impl Simulation {
@@ -276,7 +277,7 @@ impl Simulation {
         if known.until <= now {
             known.held = false;
             self.log(format!("the lease of n{n} lapses"));
-            self.feed(n, Event::Lease(LeaseNow::Lapsed));
+            self.feed(n, Event::Lease(LeaseState::Lapsed));
         }
     }
 
@@ -285,7 +286,8 @@ impl Simulation {
         let Some(known) = self.nodes[n].hold.as_mut().filter(|known| known.id == hold) else { return };
         if !ok {
             self.nodes[n].hold = None;
-            return self.feed(n, Event::Lease(LeaseNow::Lost("it is somebody else's".to_owned())));
+            return self
+                .feed(n, Event::Lease(LeaseState::Lost { reason: "it is somebody else's".to_owned() }));
         }
         known.until = known.until.max(sent + term);
         let until = known.until;
@@ -295,7 +297,7 @@ impl Simulation {
         let news = !std::mem::replace(&mut known.held, true);
         self.after(until - now, Happens::LapseDue { n, process, hold });
         if news {
-            self.feed(n, Event::Lease(LeaseNow::Held));
+            self.feed(n, Event::Lease(LeaseState::Held));
         }
         let remaining = Duration::from_millis(until - now);
         self.feed(n, Event::LeaseExtended { sent: instant(sent), remaining });

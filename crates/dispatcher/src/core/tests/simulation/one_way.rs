@@ -190,7 +190,7 @@ fn the_attempts_of_a_restarted_daemon_are_resolved_without_the_fence() {
     world.machines[0].inbound = Inbound::Rejected;
     // A planned restart would make the fence this long.
     let node = world.machines[0].node.clone();
-    world.core.engine.internals().attempts.extend(&node, at(world.ms), Duration::from_secs(90));
+    world.core.engine.internals().attempts.fence_mut().extend(&node, at(world.ms), Duration::from_secs(90));
     world.members();
     world.live(2_000, None);
     assert!(matches!(world.runs_on(id)[..], [1 | 2]));

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use clock::Instant;
+use coord::LeaseState;
 use failpoints::{Bug, Failpoints};
 use proto::vip::LocalPhase;
 use uuid::Uuid;
@@ -19,7 +20,7 @@ use self::release::Leaving;
 use self::resume::Resume;
 use super::{Core, Disk, State};
 use crate::holder::timing::{KERNEL_SLACK, REFRESH_MIN};
-use crate::holder::{Effect, Event, LeaseNow, PutDone, PutEnd, Taken, Ticket};
+use crate::holder::{Effect, Event, PutDone, PutEnd, Taken, Ticket};
 use crate::net::Foreign;
 
 /// Pause before the next check whether another machine still has one of the service's addresses.
@@ -232,8 +233,8 @@ impl Core {
         match event {
             // The lease of an earlier session proves nothing.
             Event::Lease(_) | Event::LeaseExtended { .. } if tenure.is_detached() => {}
-            Event::Lease(LeaseNow::Held) => tenure.proved(),
-            Event::Lease(LeaseNow::Lapsed) => self.lapsed(now),
+            Event::Lease(LeaseState::Held) => tenure.proved(),
+            Event::Lease(LeaseState::Lapsed) => self.lapsed(now),
             Event::LeaseExtended { sent, remaining } => self.proved(sent, remaining, now),
             Event::Promised(id, answer) => self.promised(id, answer, now),
             Event::Probed(ticket, answer) => self.probed(ticket, answer, now),
