@@ -1,11 +1,12 @@
 //! The condition of one node, as it describes itself: its activity besides running, and the remedy. Pure.
 
+use proto::finding::Advice;
 use proto::message::{UPGRADE_HINT, rejoin_error};
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
 use text::{and, in_parentheses};
 
 use crate::input::{Link, Own, Service, StatusInput, TermState, Work};
-use crate::phrases::{name, problem_and_remedy, servers, span};
+use crate::phrases::{name, servers, span};
 
 /// Returns advice for a coordination service that cannot be reached.
 pub(crate) fn coordination_remedy(service: &Service) -> String {
@@ -105,7 +106,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     let trouble = error.map(|trouble| format!(": {trouble}")).unwrap_or_default();
     match &input.link {
         Link::Over { why, since, tries } => {
-            if let Some((problem, remedy)) = own.barrier.as_deref().map(problem_and_remedy) {
+            if let Some((problem, remedy)) = own.barrier.as_ref().map(Advice::parts) {
                 let since = span(*since);
                 return condition(
                     ConditionKind::Rejoining,
@@ -271,7 +272,7 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
             "wait, or check the node's log; the node joins after the addresses are removed".to_owned(),
         ),
         Work::Join if let Some(barrier) = &own.barrier => {
-            let (problem, remedy) = problem_and_remedy(barrier);
+            let (problem, remedy) = barrier.parts();
             (format!("it has been joining the cluster for {since}: {problem}"), remedy.to_owned())
         }
         Work::Join => {

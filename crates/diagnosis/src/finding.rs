@@ -3,6 +3,7 @@
 use proto::NodeId;
 use proto::status::Condition;
 
+use crate::message::advises_waiting;
 use crate::phrases::about;
 use crate::remedy::Remedy;
 
@@ -35,5 +36,5 @@ pub(crate) fn of_member(node: &NodeId, condition: &Condition) -> Finding {
 
 /// Adds "on NODE:" to advice that has to be followed on that machine. Advice to wait stays as it is.
 pub(crate) fn on(node: &NodeId, remedy: &str) -> String {
-    if remedy.starts_with("wait") { remedy.to_owned() } else { format!("on {node}: {remedy}") }
+    if advises_waiting(remedy) { remedy.to_owned() } else { format!("on {node}: {remedy}") }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::archive::ArchiveStatus;
 use proto::failsafe::FailsafeStatus;
-use proto::finding::{Finding, StalledWork};
+use proto::finding::{Advice, Finding, StalledWork};
 use proto::operate::{Drain, Said};
 use proto::schedule::SchedulesAhead;
 use proto::status::{
@@ -35,7 +35,7 @@ pub struct StatusInput {
     /// The candidates, in the order in which they would lead.
     pub line: Vec<InLine>,
     /// Reason why no node can become the leader until a person acts.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Advice>,
     /// Unresolved rollback of the cluster's state.
     pub rollback: Option<Rollback>,
     /// Reason why this node cannot write the present epoch to its disk.
@@ -46,9 +46,8 @@ pub struct StatusInput {
     pub refusals: BTreeMap<String, String>,
     /// Members that the others deny, or that lack required TLS.
     pub excluded: Vec<Excluded>,
-    /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do:
-    /// "PROBLEM: REMEDY".
-    pub exposed: Option<String>,
+    /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do.
+    pub exposed: Option<Advice>,
     /// Number that stands for the newest features which the cluster may use. It rises when an upgrade is finished.
     pub level: u32,
     /// Attempts on lost nodes that wait for their fence to expire.
@@ -159,8 +158,8 @@ pub struct Own {
     pub joins_failed: u32,
     /// Reason why this node cannot join or lead at the moment.
     pub trouble: Option<String>,
-    /// Problem that a person has to solve before this node can join, and what to do: "PROBLEM: REMEDY".
-    pub barrier: Option<String>,
+    /// Problem that a person has to solve before this node can join, and what to do.
+    pub barrier: Option<Advice>,
     /// The stop of this node, once it has begun.
     pub ending: Option<EndingFor>,
     /// The component that blocks its thread, if any.

@@ -10,7 +10,7 @@ use crate::condition::own_condition;
 use crate::finding::{Finding, of_member, on};
 use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work};
 use crate::members::UNREACHABLE;
-use crate::phrases::{about, failed_terms, name, problem_and_remedy, span};
+use crate::phrases::{about, failed_terms, name, span};
 use crate::remedy::Remedy;
 
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
@@ -22,7 +22,8 @@ pub(crate) fn leaderless(input: &StatusInput) -> Finding {
         return rolled_back(rollback);
     }
     if let Some(obstacle) = input.obstacle.as_ref().filter(|_| input.is_connected()) {
-        return obstructed(obstacle);
+        let (problem, hint) = obstacle.parts();
+        return Finding::new(format!("{problem}; operator action is required"), hint);
     }
     if let Some(term) = &input.own.term
         && !matches!(term.state, TermState::Serving)
@@ -59,16 +60,6 @@ fn rolled_back(rollback: &Rollback) -> Finding {
             "wait for the cluster to resume automatically",
         ),
     }
-}
-
-/// Reports an obstacle that only a person can remove. Splits its text into the problem and the remedy.
-fn obstructed(obstacle: &str) -> Finding {
-    const RESTORE: &str = "; restore ";
-    let (what, remedy) = match obstacle.find(RESTORE) {
-        Some(at) => (&obstacle[..at], &obstacle[at + 2..]),
-        None => problem_and_remedy(obstacle),
-    };
-    Finding::new(format!("{what}; operator action is required"), remedy)
 }
 
 /// Reports why the elected leader does not serve, in its own words.

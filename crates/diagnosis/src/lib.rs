@@ -57,7 +57,7 @@ mod tests;
 
 pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};
-pub use message::MemberNote;
+pub use message::{MemberNote, MemberRole};
 pub use notifications::target_problems;
 pub use remedy::is_plain;
 pub use summary::{complete, why_no_leader};

@@ -3,14 +3,11 @@
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
 use crate::input::StatusInput;
-use crate::message::{MemberNote, reported_by, sessionless_nodes};
+use crate::message::{MemberNote, MemberRole, reported_by, sessionless_nodes};
 use crate::phrases::{about, apart, clock_of};
 
 /// Phase shown for a member that does not answer.
 pub(crate) const UNREACHABLE: &str = "unreachable";
-
-/// The role of a leader whose lease has expired.
-const FORMER_LEADER: &str = "was leader";
 
 /// Name of the access rules of a node that lets everybody in.
 pub(crate) const OPEN: &str = "open";
@@ -145,11 +142,15 @@ pub(crate) fn finish(input: &mut StatusInput) {
         let kind = member.condition.as_ref().map(|condition| condition.kind);
         let serves = serving.as_ref().is_some_and(|(node, _)| *node == member.node);
         // A member that does not answer may still lead.
-        if member.role == "leader" && !serves && input.asked && member.phase != UNREACHABLE {
+        if member.role.parse() == Ok(MemberRole::Leader)
+            && !serves
+            && input.asked
+            && member.phase != UNREACHABLE
+        {
             let elected = kind == Some(ConditionKind::Recovering);
-            if elected { "elected" } else { FORMER_LEADER }.clone_into(&mut member.role);
+            member.role = if elected { MemberRole::Elected } else { MemberRole::FormerLeader }.to_string();
         }
-        let was = (member.role == FORMER_LEADER).then(|| "lease expired".to_owned());
+        let was = (member.role.parse() == Ok(MemberRole::FormerLeader)).then(|| "lease expired".to_owned());
         let silent = (member.phase == UNREACHABLE).then(|| "not responding at its address".to_owned());
         let says = member
             .condition

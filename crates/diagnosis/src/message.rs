@@ -3,6 +3,28 @@
 use proto::NodeId;
 use proto::status::{ClusterStatus, MemberStatus};
 
+/// The values of [`MemberStatus::role`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
+pub enum MemberRole {
+    /// The recorded leader.
+    Leader,
+    /// A leader that is still recovering.
+    Elected,
+    /// A leader whose lease has expired.
+    #[strum(to_string = "was leader")]
+    FormerLeader,
+    /// A node that can be elected.
+    Candidate,
+    /// Any other node.
+    Member,
+}
+
+/// Returns true if the hint in a member's condition requires no action on its machine. The released type has no field for this.
+pub(crate) fn advises_waiting(hint: &str) -> bool {
+    hint.starts_with("wait")
+}
+
 /// A part of [`MemberStatus::note`].
 #[derive(Clone, Copy, Debug)]
 pub enum MemberNote {

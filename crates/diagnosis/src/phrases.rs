@@ -90,8 +90,3 @@ const fn many(state: ServerState) -> &'static str {
         ServerState::UnknownName => "cannot be resolved",
     }
 }
-
-/// Splits "PROBLEM: REMEDY" into both.
-pub(crate) fn problem_and_remedy(text: &str) -> (&str, &str) {
-    text.split_once(": ").unwrap_or((text, "check this node's log"))
-}

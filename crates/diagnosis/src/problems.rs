@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::NodeId;
+use proto::finding::Advice;
 use proto::level::{FIRST, names};
 use proto::schedule::SchedulesAhead;
 use proto::status::{AbsentNode, ConditionKind, FenceStatus, MemberStatus, RemedyCommand};
@@ -14,7 +15,7 @@ use crate::finding::{Finding, of_member};
 use crate::input::StatusInput;
 use crate::members::{OPEN, UNREACHABLE};
 use crate::message::{MemberNote, sessionless};
-use crate::phrases::{apart, clock_of, problem_and_remedy, span};
+use crate::phrases::{apart, clock_of, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
 
@@ -84,9 +85,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     findings.extend(twins(&input.members));
     findings.extend(access_differs(&input.members));
     findings.extend(encryption::findings(input));
-    findings.extend(
-        input.exposed.as_deref().map(problem_and_remedy).map(|(words, remedy)| Finding::new(words, remedy)),
-    );
+    findings
+        .extend(input.exposed.as_ref().map(Advice::parts).map(|(words, remedy)| Finding::new(words, remedy)));
     findings.extend(clocks(input));
     let mut fences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for fence in &input.fences {

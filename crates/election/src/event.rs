@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use failpoints::Failpoints;
+use proto::finding::Advice;
 use proto::{Epoch, Incarnation, NodeId};
 
 use crate::progress::Reach;
@@ -307,7 +308,7 @@ pub struct Survey {
     /// The current leader.
     pub leader: Option<LeaderSeen>,
     /// Reason why no node can lead until an operator acts.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Advice>,
     /// The candidates, in no particular order.
     pub candidates: Vec<Candidate>,
     /// Priorities of the nodes. A node that is not listed has priority 0. Candidates with a higher priority are preferred as

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clock::Instant;
+use proto::finding::Advice;
 use proto::{Epoch, Incarnation, NodeId};
 
 use super::event::{Candidate, HandoverError, Release, TermsChange};
@@ -200,7 +201,7 @@ fn a_place_in_the_line_is_waited_for() {
 #[test]
 fn no_node_claims_while_there_is_an_obstacle() {
     let mut bench = Bench::candidate();
-    let obstacle = Some("`leader` is not ephemeral".to_owned());
+    let obstacle = Some(Advice::new("`leader` is not ephemeral", "delete it"));
     for _ in 0..20 {
         let mut effects = bench.surveyed(Survey { obstacle: obstacle.clone(), ..survey(0, &["me"]) });
         effects.extend(bench.pass(ms(1_250)));
@@ -220,7 +221,10 @@ fn an_obstacle_clears_the_known_leader_until_it_is_gone() {
     let led = Survey { leader: leader("a", 4), ..survey(4, &["a", "me"]) };
     bench.surveyed(led.clone());
     assert_eq!(bench.core.leader(), leader("a", 4).as_ref());
-    bench.surveyed(Survey { obstacle: Some("another cluster".into()), ..Survey::default() });
+    bench.surveyed(Survey {
+        obstacle: Some(Advice::new("another cluster", "restore it")),
+        ..Survey::default()
+    });
     assert!(bench.core.leader().is_none(), "{:?}", bench.core);
     bench.surveyed(led);
     assert_eq!(bench.core.leader(), leader("a", 4).as_ref());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clock::Instant;
 use diagnosis::input::Work;
+use proto::finding::Advice;
 use proto::status::CoordinationService;
 use proto::{Epoch, NodeId};
 use tokio::sync::watch;
@@ -69,8 +70,8 @@ pub(crate) struct NodeState {
     pub(crate) pending_since: BTreeMap<NodeId, Instant>,
     /// Reason why the node cannot join the cluster or lead it at the moment.
     pub(crate) trouble: Option<String>,
-    /// Problem that a person has to solve before this node can join the cluster, and what to do: "PROBLEM: REMEDY".
-    pub(crate) barrier: Option<String>,
+    /// Problem that a person has to solve before this node can join the cluster, and what to do.
+    pub(crate) barrier: Option<Advice>,
     /// What this node remembers about the other nodes, such as how often they have joined.
     pub(crate) peer_history: PeerHistory,
     /// Addresses of the coordination service, `HOST:PORT,…`.

@@ -1,6 +1,8 @@
 //! Problems that the cluster's status reports, each with its remedy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +37,39 @@ pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
         .iter()
         .filter_map(|finding| finding.remedy.as_deref())
         .filter(move |remedy| seen.insert(remedy))
+}
+
+/// A message that consists of a problem and a hint. The parts can be shown separately, whatever punctuation they contain.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, displaydoc::Display)]
+#[displaydoc("{text}")]
+pub struct Advice {
+    text: String,
+    problem_bytes: usize,
+}
+
+impl Advice {
+    /// Creates the message "PROBLEM: HINT".
+    pub fn new(problem: &str, hint: impl fmt::Display) -> Self {
+        Self { text: format!("{problem}: {hint}"), problem_bytes: problem.len() }
+    }
+
+    /// Creates the message "PROBLEM; HINT".
+    pub fn with_semicolon(problem: &str, hint: &str) -> Self {
+        Self { text: format!("{problem}; {hint}"), problem_bytes: problem.len() }
+    }
+
+    /// Returns the problem and the hint.
+    pub fn parts(&self) -> (&str, &str) {
+        (&self.text[..self.problem_bytes], &self.text[self.problem_bytes + 2..])
+    }
+}
+
+impl Deref for Advice {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.text
+    }
 }
 
 /// Work that the cluster has accepted but is not starting.

@@ -10,6 +10,7 @@ use coord::{
     WriteError,
 };
 use election::{Candidate, LeaderRecord, LeaderSeen, Release, Seen, Survey, Terms, TermsChange};
+use proto::finding::Advice;
 use proto::{Epoch, NodeId};
 use tokio::sync::watch;
 
@@ -111,7 +112,7 @@ impl Calls {
         let obstacle =
             join::check_cluster(cluster.as_ref(), Some(self.member.cluster.uuid), layout.cluster())
                 .err()
-                .map(|error| error.to_string())
+                .map(|error| error.advice())
                 .or_else(|| epoch.is_none().then(|| wiped(&layout.epoch())));
         if let Some(obstacle) = obstacle {
             return Ok(Survey { obstacle: Some(obstacle), ..Survey::default() });
@@ -467,23 +468,27 @@ pub(crate) fn leader_seen(node: &coord::Node, ours: SessionId) -> Result<LeaderS
 }
 
 /// Describes an invalid `leader` node that keeps every node from leading, and what to do about it.
-fn blocked(path: &str, why: &str) -> String {
-    format!(
-        "{path} {why}, so no node can claim leadership: delete it, for example with `deleteall {path}` in \
-         zkCli.sh"
+fn blocked(path: &str, why: &str) -> Advice {
+    Advice::new(
+        &format!("{path} {why}, so no node can claim leadership"),
+        format!("delete it, for example with `deleteall {path}` in zkCli.sh"),
     )
 }
 
 /// Describes that no further epoch is available, and what to do about it.
-fn exhausted() -> String {
-    format!("the cluster has used its last epoch ({EPOCH_MAX}): create a new cluster under another root")
+fn exhausted() -> Advice {
+    Advice::new(
+        &format!("the cluster has used its last epoch ({EPOCH_MAX})"),
+        "create a new cluster under another root",
+    )
 }
 
 /// Describes the loss of the epoch node at `path`, and what to do about it.
-fn wiped(path: &str) -> String {
-    format!(
-        "{path} no longer exists: the ensemble was wiped; restore its latest data, or, to continue \
-         without that data, stop taskd on every node and restart it with an empty data directory"
+fn wiped(path: &str) -> Advice {
+    Advice::with_semicolon(
+        &format!("{path} no longer exists: the ensemble was wiped"),
+        "restore its latest data, or, to continue without that data, stop taskd on every node \
+         and restart it with an empty data directory",
     )
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 use clock::Instant;
 use coord::{Lease, Session, Term};
 use election::{Election, Event, Generation, HandoverError, Seen};
+use proto::finding::Advice;
 use proto::status::AbsentNode;
 use proto::{Epoch, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -72,7 +73,7 @@ pub(crate) struct Driver {
     outdated: OutdatedNodes,
     excluding: excluding::Excluding,
     /// See [`View::exposed`](crate::View::exposed).
-    exposed: Option<String>,
+    exposed: Option<Advice>,
     offset: Offset,
     members_pending: bool,
     members_due: Timer,
@@ -80,7 +81,7 @@ pub(crate) struct Driver {
     restore: upkeep::Restore,
     seen_epoch: Option<Epoch>,
     trouble: Option<String>,
-    barrier: Option<String>,
+    barrier: Option<Advice>,
     /// See [`View::is_replaced`](crate::View::is_replaced).
     is_replaced: bool,
     cancel: CancellationToken,

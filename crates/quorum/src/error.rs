@@ -4,8 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use coord::{CallError, CallFailure, ConnectError, Server, WriteError};
+use proto::finding::Advice;
 use proto::message::UPGRADE_HINT;
 use proto::{ClusterId, NodeId};
+
+use crate::record::{FEATURE_LEVEL, FORMAT};
 
 /// Reason why no ZooKeeper session could be opened at the start.
 #[derive(Debug, thiserror::Error)]
@@ -49,8 +52,8 @@ impl JoinFailure {
         matches!(self, Self::Failed { source, .. } if !source.is_transient())
     }
 
-    /// Returns the problem that a person has to solve before this node can join, and what to do: "PROBLEM: REMEDY".
-    pub fn barrier(&self) -> Option<String> {
+    /// Returns the problem that a person has to solve before this node can join, and what to do.
+    pub fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Failed { source, .. } => source.barrier(),
             Self::Cancelled => None,
@@ -68,10 +71,7 @@ pub enum JoinError {
     #[error(transparent)]
     Call(CallError),
     /// The ACLs of the cluster's data do not permit this node to use them.
-    #[error(
-        "ZooKeeper rejected this node's credentials for {path}: set coordination.auth_file to match \
-         the other nodes, and restart taskd"
-    )]
+    #[error("{}", self.advice())]
     Refused {
         /// Path of the ZooKeeper node that this node may not use.
         path: String,
@@ -98,11 +98,7 @@ pub enum JoinError {
     #[error("failed to store this node's identity in its data directory")]
     Identity(#[source] io::Error),
     /// The ZooKeeper servers contain another cluster than the one that the node belongs to.
-    #[error(
-        "this node belongs to cluster {expected}, but {path} belongs to cluster {found}: check the \
-         coordination hosts and root; to move the node to that cluster, wipe its data directory; if \
-         the ensemble was replaced by mistake, restore it"
-    )]
+    #[error("{}", self.advice())]
     Foreign {
         /// The cluster that the node belongs to.
         expected: ClusterId,
@@ -112,12 +108,7 @@ pub enum JoinError {
         path: String,
     },
     /// The node belongs to a cluster, but the ZooKeeper servers contain none.
-    #[error(
-        "this node belongs to cluster {expected}, which was not found on these ZooKeeper servers \
-         ({path} does not exist): restore the servers' data, or correct coordination.hosts or \
-         coordination.root; to discard a test cluster, stop every node, empty its data directory and \
-         restart it"
-    )]
+    #[error("{}", self.advice())]
     Wiped {
         /// The cluster that the node belongs to.
         expected: ClusterId,
@@ -125,11 +116,7 @@ pub enum JoinError {
         path: String,
     },
     /// This release does not know the format of the cluster's data.
-    #[error(
-        "{path} has format {found}, but this release of taskd supports format {}: run the same \
-         release as the other nodes",
-        crate::record::FORMAT
-    )]
+    #[error("{}", self.advice())]
     Format {
         /// Format of the cluster's data.
         found: u32,
@@ -137,11 +124,7 @@ pub enum JoinError {
         path: String,
     },
     /// The cluster uses features that this release does not know.
-    #[error(
-        "{path} is at feature level {found}, but this release of taskd ({}) supports only up to level \
-         {}{UPGRADE_HINT}",
-        env!("CARGO_PKG_VERSION"), crate::record::FEATURE_LEVEL
-    )]
+    #[error("{}", self.advice())]
     Level {
         /// [Level](proto::level) of the cluster, which stands for the features that it uses.
         found: u32,
@@ -149,10 +132,7 @@ pub enum JoinError {
         path: String,
     },
     /// The record that names the cluster is missing or cannot be decoded.
-    #[error(
-        "{path} does not contain valid taskd data: {reason}; check whether another application uses \
-         the same root"
-    )]
+    #[error("{}", self.advice())]
     Garbage {
         /// Path of the record.
         path: String,
@@ -161,11 +141,7 @@ pub enum JoinError {
     },
     /// The ZooKeeper servers grant only a short session timeout, which does not exceed the lease margin. No lease could
     /// ever be valid.
-    #[error(
-        "ZooKeeper granted a session timeout of {negotiated:?}, which does not exceed the lease \
-         margin of {margin:?}: raise maxSessionTimeout on the servers, or lower their tickTime and \
-         the configured margin"
-    )]
+    #[error("{}", self.advice())]
     TimeoutTooShort {
         /// The session timeout that the servers grant.
         negotiated: Duration,
@@ -181,6 +157,61 @@ pub enum JoinError {
 }
 
 impl JoinError {
+    /// Returns the message as a problem and a hint.
+    pub(crate) fn advice(&self) -> Advice {
+        const VERSION: &str = env!("CARGO_PKG_VERSION");
+        match self {
+            Self::Refused { path } => Advice::new(
+                &format!("ZooKeeper rejected this node's credentials for {path}"),
+                "set coordination.auth_file to match the other nodes, and restart taskd",
+            ),
+            Self::Foreign { expected, found, path } => Advice::new(
+                &format!("this node belongs to cluster {expected}, but {path} belongs to cluster {found}"),
+                "check the coordination hosts and root; to move the node to that cluster, wipe \
+                 its data directory; if the ensemble was replaced by mistake, restore it",
+            ),
+            Self::Wiped { expected, path } => Advice::new(
+                &format!(
+                    "this node belongs to cluster {expected}, which was not found on these ZooKeeper \
+                     servers ({path} does not exist)"
+                ),
+                "restore the servers' data, or correct coordination.hosts or coordination.root; \
+                 to discard a test cluster, stop every node, empty its data directory and \
+                 restart it",
+            ),
+            Self::Format { found, path } => Advice::new(
+                &format!("{path} has format {found}, but this release of taskd supports format {FORMAT}"),
+                "run the same release as the other nodes",
+            ),
+            Self::Level { found, path } => Advice::new(
+                &format!(
+                    "{path} is at feature level {found}, but this release of taskd ({VERSION}) \
+                     supports only up to level {FEATURE_LEVEL}"
+                ),
+                UPGRADE_HINT.trim_start_matches(": "),
+            ),
+            Self::Garbage { path, reason } => Advice::new(
+                &format!("{path} does not contain valid taskd data"),
+                format!("{reason}; check whether another application uses the same root"),
+            ),
+            Self::TimeoutTooShort { negotiated, margin } => Advice::new(
+                &format!(
+                    "ZooKeeper granted a session timeout of {negotiated:?}, which does not exceed \
+                     the lease margin of {margin:?}"
+                ),
+                "raise maxSessionTimeout on the servers, or lower their tickTime and the \
+                 configured margin",
+            ),
+            Self::Alone { lone, named } => alone(lone, named),
+            Self::Connect(_)
+            | Self::Call(_)
+            | Self::Write { .. }
+            | Self::Identity(_)
+            | Self::Deadline(_)
+            | Self::Cancelled => Advice::new(&self.to_string(), "check this node's log"),
+        }
+    }
+
     /// Returns true if a different cluster has taken the place of the node's own.
     pub const fn is_replaced(&self) -> bool {
         matches!(self, Self::Foreign { .. })
@@ -209,8 +240,8 @@ impl JoinError {
         }
     }
 
-    /// Returns the problem that a person has to solve before this node can join, and what to do: "PROBLEM: REMEDY".
-    pub fn barrier(&self) -> Option<String> {
+    /// Returns the problem that a person has to solve before this node can join, and what to do.
+    pub fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Refused { .. }
             | Self::Alone { .. }
@@ -218,7 +249,7 @@ impl JoinError {
             | Self::Wiped { .. }
             | Self::Format { .. }
             | Self::Level { .. }
-            | Self::TimeoutTooShort { .. } => Some(self.to_string()),
+            | Self::TimeoutTooShort { .. } => Some(self.advice()),
             Self::Connect(_)
             | Self::Call(_)
             | Self::Write { .. }
@@ -240,23 +271,25 @@ impl From<CallError> for JoinError {
 }
 
 /// Names the servers that serve alone, and the command that makes them members of the ensemble of all `named` servers.
-fn alone(lone: &[Server], named: &[Server]) -> String {
+fn alone(lone: &[Server], named: &[Server]) -> Advice {
     // The setup command rejects other sizes, and assumes the default port.
     if !(3..=7).contains(&named.len()) || named.iter().any(|server| server.port != 2181) {
         let lone: Vec<_> = lone.iter().map(ToString::to_string).collect();
-        return format!(
-            "coordination.hosts lists {} servers, but includes standalone ones ({}): configure an ensemble of three or five \
-             servers; see taskd coordination setup --help",
-            named.len(),
-            lone.join(", ")
+        return Advice::new(
+            &format!(
+                "coordination.hosts lists {} servers, but includes standalone ones ({})",
+                named.len(),
+                lone.join(", ")
+            ),
+            "configure an ensemble of three or five servers; see taskd coordination setup --help",
         );
     }
     let hosts = |servers: &[Server]| servers.iter().map(|server| server.host.clone()).collect::<Vec<_>>();
     let are = if lone.len() == 1 { "is" } else { "are" };
     let (count, members, lone) = (named.len(), hosts(named).join(","), text::and(&hosts(lone)));
-    format!(
-        "{lone} {are} running standalone, but coordination.hosts lists {count} servers: on {lone}, \
-         run taskd coordination setup --members {members}"
+    Advice::new(
+        &format!("{lone} {are} running standalone, but coordination.hosts lists {count} servers"),
+        format!("on {lone}, run taskd coordination setup --members {members}"),
     )
 }
 

@@ -102,7 +102,7 @@ fn why(view: &View, election: &Election, now: Instant) -> Option<String> {
         return Some("the leader is unknown because this node is disconnected from ZooKeeper".into());
     }
     if let Some(obstacle) = &view.obstacle {
-        return Some(obstacle.clone());
+        return Some(obstacle.to_string());
     }
     let Some(first) = view.line.first() else {
         return Some(match &view.readiness {

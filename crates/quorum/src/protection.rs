@@ -12,6 +12,7 @@ use std::time::Duration;
 use coord::{Access, AccessError, CallError, Changed, Layout, Link, Op, ReadBack, Rejection, Undo, Write};
 use coord::{WriteError, change_access, open_node};
 use proto::NodeId;
+use proto::finding::Advice;
 use proto::level::names;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -54,10 +55,10 @@ pub(crate) struct Nodes<'a> {
     pub(crate) away: Vec<NodeId>,
 }
 
-/// Names the nodes that could not read the cluster's data if they were protected, and what to do: "PROBLEM: REMEDY".
+/// Names the nodes that could not read the cluster's data if they were protected, and what to do.
 ///
 /// `None` if all could, and also if no member has credentials, since nobody wants any protection then.
-pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<String> {
+pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<Advice> {
     let (mut without, mut older, mut kept_open) = (Vec::new(), Vec::new(), Vec::new());
     let mut groups: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for member in &nodes.members {
@@ -76,41 +77,43 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<String> {
         |nodes: &[&NodeId], one: &'static str, many: &'static str| if nodes.len() == 1 { one } else { many };
     if !without.is_empty() {
         let (nodes, have) = (list(&without), verb(&without, "has", "have"));
-        return Some(format!(
-            "{nodes} {have} no ZooKeeper credentials: set coordination.auth_file on {nodes} to match \
-             {first}, and restart taskd there"
+        return Some(Advice::new(
+            &format!("{nodes} {have} no ZooKeeper credentials"),
+            format!("set coordination.auth_file on {nodes} to match {first}, and restart taskd there"),
         ));
     }
     if !older.is_empty() {
         let (nodes, run) = (list(&older), verb(&older, "runs", "run"));
-        return Some(format!(
-            "{nodes} {run} a release that does not report whether it has credentials: upgrade \
-             {nodes}, and set coordination.auth_file to match {first}"
+        return Some(Advice::new(
+            &format!("{nodes} {run} a release that does not report whether it has credentials"),
+            format!("upgrade {nodes}, and set coordination.auth_file to match {first}"),
         ));
     }
     if let [most, others @ ..] = &groups[..]
         && !others.is_empty()
     {
         let others = names(others.iter().flatten().copied());
-        return Some(format!(
-            "the credentials of {others} differ from those of {}: copy the coordination.auth_file \
-             file from {first} to {others}, and restart taskd there",
-            list(most)
+        return Some(Advice::new(
+            &format!("the credentials of {others} differ from those of {}", list(most)),
+            format!("copy the coordination.auth_file file from {first} to {others}, and restart taskd there"),
         ));
     }
     if !kept_open.is_empty() {
         let (nodes, set) = (list(&kept_open), verb(&kept_open, "sets", "set"));
-        return Some(format!(
-            "{nodes} {set} coordination.acl = \"open\": remove that setting on {nodes}, and restart \
-             taskd there"
+        return Some(Advice::new(
+            &format!("{nodes} {set} coordination.acl = \"open\""),
+            format!("remove that setting on {nodes}, and restart taskd there"),
         ));
     }
     if !nodes.away.is_empty() {
         let away: Vec<_> = nodes.away.iter().collect();
         let (nodes, are) = (list(&away), verb(&away, "is", "are"));
-        return Some(format!(
-            "{nodes} {are} offline and may have no ZooKeeper credentials: start {nodes} with the same \
-             coordination.auth_file as {first}; if a node will not return, run taskd node forget NODE"
+        return Some(Advice::new(
+            &format!("{nodes} {are} offline and may have no ZooKeeper credentials"),
+            format!(
+                "start {nodes} with the same coordination.auth_file as {first}; if a node will not \
+                 return, run taskd node forget NODE"
+            ),
         ));
     }
     None
@@ -159,7 +162,7 @@ pub async fn protect(
         known.map(|node| decode_or_default(&layout.nodes(), &node.data)).unwrap_or_default();
     let away = known.absent().into_iter().map(|absent| absent.node).collect();
     if let Some(obstacle) = obstacle(&Nodes { members: members.values().collect(), away }) {
-        return Err(ProtectError::Obstacle(obstacle));
+        return Err(ProtectError::Obstacle(obstacle.to_string()));
     }
     let ours = fingerprint(options);
     if members.values().any(|member| member.credentials != ours) {

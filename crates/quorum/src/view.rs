@@ -7,6 +7,7 @@ use std::time::Duration;
 use clock::Instant;
 use coord::{Link, LinkState, SessionId, Term};
 use election::{Generation, Reach, Terms};
+use proto::finding::Advice;
 use proto::level::Levels;
 use proto::status::AbsentNode;
 use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
@@ -239,18 +240,17 @@ pub struct View {
     /// leader and has to be refused. `None` before any term is known.
     pub seen_token: Option<FencingToken>,
     /// Problem because of which no node can lead until somebody solves it, and what to do.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Advice>,
     /// Unresolved rollback of the cluster's state, which is also the [`obstacle`](Self::obstacle).
     pub rollback: Option<Rollback>,
     /// Reason why this node cannot write the present epoch to its disk. It neither leads nor runs tasks meanwhile.
     pub unrecorded: Option<String>,
     /// Problem of this node alone, as text for people.
     pub trouble: Option<String>,
-    /// Problem that a person has to solve before this node can join the cluster again, and what to do: "PROBLEM: REMEDY".
-    pub barrier: Option<String>,
-    /// Reason why every client of the ZooKeeper servers can use the cluster's data although nodes have credentials, and what to do:
-    /// "PROBLEM: REMEDY".
-    pub exposed: Option<String>,
+    /// Problem that a person has to solve before this node can join the cluster again, and what to do.
+    pub barrier: Option<Advice>,
+    /// Reason why every client of the ZooKeeper servers can use the cluster's data although nodes have credentials, and what to do.
+    pub exposed: Option<Advice>,
     /// Milliseconds by which this node's clock is ahead of the ZooKeeper servers', or behind if negative. `None` while
     /// the difference is permitted.
     pub clock_off_ms: Option<i64>,

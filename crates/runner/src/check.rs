@@ -14,7 +14,7 @@ use tokio::time;
 
 use crate::adopt::KnownExit;
 use crate::blocking::try_blocking;
-use crate::fault::Fault;
+use crate::fault::{Fault, Subject};
 use crate::leftovers;
 use crate::process::Shims;
 use crate::store::{self, Store};
@@ -94,7 +94,7 @@ fn prepare(store: &Store, slots: u32) -> io::Result<(PathBuf, UnixListener)> {
 /// Starts a shim without a task. Shims of every release then write their state and exit successfully.
 async fn start(shims: &Arc<Shims>, dir: &Path, listener: UnixListener) -> Result<(), Fault> {
     let program = shims.launcher.program().program.display();
-    let unfit = |error| Fault::own(format!("start {program}"), &error);
+    let unfit = |error| Fault::own(format!("start {program}"), &error).about(Subject::Binary);
     let (starting, own) = (Arc::clone(shims), dir.to_owned());
     let started = try_blocking(move || starting.launcher.start(&own, Vec::new(), listener, None)).await;
     let mut shim = started.map_err(unfit)?;

@@ -88,6 +88,18 @@ pub(crate) struct Fault {
     /// The system's error number.
     #[serde(default)]
     errno: i32,
+    /// Only the daemon sets this, so it is not part of a shim's report.
+    #[serde(skip)]
+    subject: Option<Subject>,
+}
+
+/// A part of the node's setup that has a hint of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// The user in `exec.user`.
+    DefaultUser,
+    /// The binary that runs as the shim.
+    Binary,
 }
 
 impl Fault {
@@ -96,7 +108,7 @@ impl Fault {
     pub(crate) fn new(step: Step, what: impl fmt::Display, error: &io::Error, set: &ResourceLimits) -> Self {
         let errno = errno(error);
         let words = shortened(format!("cannot {what}: {error}"));
-        Self { owner: step.owner(errno, set), words, errno: errno as i32 }
+        Self { owner: step.owner(errno, set), words, errno: errno as i32, subject: None }
     }
 
     /// Creates a fault for which the node is responsible. `what` names the failed action.
@@ -111,13 +123,23 @@ impl Fault {
              overloaded",
             dir.display()
         );
-        Self { owner: Owner::Node, words: shortened(words), errno: Errno::ETIMEDOUT as i32 }
+        Self { owner: Owner::Node, words: shortened(words), errno: Errno::ETIMEDOUT as i32, subject: None }
+    }
+
+    /// Names the part of the node's setup that has failed.
+    pub(crate) fn about(self, subject: Subject) -> Self {
+        Self { subject: Some(subject), ..self }
     }
 
     /// Returns the node's fault that a recorded outcome describes; none if the outcome describes none.
     pub(crate) fn recorded(outcome: &Outcome) -> Option<Self> {
         let Loss::NodeFault(message) = Loss::of(&outcome.end)? else { return None };
-        outcome.node_failed.then(|| Self { owner: Owner::Node, words: message.to_owned(), errno: 0 })
+        outcome.node_failed.then(|| Self {
+            owner: Owner::Node,
+            words: message.to_owned(),
+            errno: 0,
+            subject: None,
+        })
     }
 
     /// Returns the end to report for an attempt that this fault prevented from running.
@@ -131,7 +153,7 @@ impl Fault {
     /// Returns the remedy for a fault of the node. `dir` is the runner's directory, and `program` the shim's program.
     pub(crate) fn remedy(&self, dir: &Path, program: &Path) -> String {
         let (dir, program) = (dir.display(), program.display());
-        if self.words.contains(users::GENERAL) {
+        if self.subject == Some(Subject::DefaultUser) {
             return format!(
                 "create the user, or set {} to an existing user; taskd must run as root to switch users",
                 users::GENERAL
@@ -153,15 +175,14 @@ impl Fault {
             Errno::EROFS | Errno::EIO | Errno::ESTALE => {
                 format!("check the disk that contains {dir}: dmesg; findmnt -T {dir}")
             }
-            Errno::ENOENT | Errno::EACCES | Errno::ENOTDIR if !self.words.contains(&program.to_string()) => {
+            _ if self.subject == Some(Subject::Binary) => format!("reinstall taskd at {program}"),
+            Errno::ENOENT | Errno::EACCES | Errno::ENOTDIR => {
                 format!(
                     "restore {dir} (check that its disk is mounted), or restart taskd on the node to \
                      recreate it"
                 )
             }
-            _ if self.words.contains(&program.to_string()) => {
-                format!("reinstall taskd at {program}")
-            }
+
             _ => "check the node's log".to_owned(),
         }
     }
@@ -239,11 +260,13 @@ mod tests {
             ("start /bin/taskd", Errno::ENOENT, "reinstall taskd at /bin/taskd"),
             ("start /bin/taskd", Errno::ETXTBSY, "reinstall taskd at /bin/taskd"),
             ("start /bin/taskd", Errno::EAGAIN, "raise the limits"),
+            ("write below /bin/taskd-data/exec.user", Errno::ENOENT, "restore /d/runner"),
             ("write below /d/runner", Errno::EROFS, "check the disk"),
             ("write below /d/runner", Errno::EINVAL, "check the node's log"),
         ];
         for (what, errno, says) in rows {
-            let fault = Fault::own(what, &errno.into());
+            let subject = what.starts_with("start").then_some(Subject::Binary);
+            let fault = Fault { subject, ..Fault::own(what, &errno.into()) };
             let remedy = fault.remedy(dir, program);
             assert!(remedy.starts_with(says) || remedy.contains(says), "{remedy:?} should say {says:?}");
             assert!(

@@ -31,7 +31,7 @@ use crate::blocking::try_blocking;
 use crate::cgroup::Parent;
 use crate::context::ContextFiles;
 use crate::deadline::Permit;
-use crate::fault::Fault;
+use crate::fault::{Fault, Subject};
 use crate::launcher::Launcher;
 use crate::leftovers;
 use crate::limits::Limits;
@@ -295,7 +295,7 @@ fn launch(
     ];
     let shim = shims.launcher.start(dir, about, listener, Some(pool));
     let program = shims.launcher.program().program.display();
-    Ok((shim.map_err(|error| Fault::own(format!("start {program}"), &error))?, link))
+    Ok((shim.map_err(|error| Fault::own(format!("start {program}"), &error).about(Subject::Binary))?, link))
 }
 
 /// Creates all files that the shim needs. Blocking.

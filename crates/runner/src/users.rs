@@ -9,7 +9,7 @@ use clock::Instant;
 use nix::unistd::{Gid, User, geteuid, getgrouplist};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use crate::fault::Fault;
+use crate::fault::{Fault, Subject};
 
 /// Interval between two look-ups of unknown users. A directory service may start after taskd.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(30);
@@ -110,7 +110,7 @@ pub(crate) fn to_become(user: &str) -> io::Result<Option<User>> {
 
 /// Creates the fault of a node that cannot run commands as the user in its own configuration.
 pub(crate) fn no_general(user: &str, error: &io::Error) -> Fault {
-    Fault::own(format!("run commands as user {user:?} ({GENERAL})"), error)
+    Fault::own(format!("run commands as user {user:?} ({GENERAL})"), error).about(Subject::DefaultUser)
 }
 
 #[cfg(test)]

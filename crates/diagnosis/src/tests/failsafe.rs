@@ -1,6 +1,7 @@
 //! The status of failsafe mode.
 
 use proto::failsafe::FailsafeStatus;
+use proto::finding::Advice;
 use proto::status::{AbsentNode, FenceStatus, Health};
 
 use super::{healthy, node, s, silent};
@@ -92,7 +93,7 @@ fn a_node_that_waits_for_its_namesake_is_not_told_to_start_it() {
 #[test]
 fn a_node_that_cannot_join_is_not_told_to_keep_running() {
     let mut input = outage(|it| it.active = true);
-    input.own.barrier = Some("ZooKeeper contains a different cluster: stop this node".to_owned());
+    input.own.barrier = Some(Advice::new("ZooKeeper contains a different cluster", "stop this node"));
     assert!(!diagnose(&input).remedy.unwrap().words.contains("do not stop any node"));
 }
 

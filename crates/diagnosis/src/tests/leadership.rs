@@ -1,5 +1,7 @@
 //! Situations in which a node starts, loses its session, or finds no serving leader.
 
+use proto::finding::Advice;
+
 use super::*;
 
 /// Passes the description and the input of each situation to `row`.
@@ -216,13 +218,15 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     input.rollback = Some(Rollback { resumes_in: Some(Duration::from_secs(42)), ..rollback });
     row("an accepted rollback", &input);
     input.rollback = None;
-    input.obstacle = Some(
-        "/taskd/epoch does not exist any more: the ensemble was wiped; restore its newest data".to_owned(),
-    );
+    input.obstacle = Some(Advice::with_semicolon(
+        "/taskd/epoch does not exist any more: the ensemble was wiped",
+        "restore its newest data",
+    ));
     row("a wiped ensemble", &input);
-    input.obstacle = Some(
-        "this node belongs to cluster 1, but /taskd/cluster is cluster 2: check the coordination hosts and root".to_owned(),
-    );
+    input.obstacle = Some(Advice::new(
+        "this node belongs to cluster 1, but /taskd/cluster is cluster 2",
+        "check the coordination hosts and root",
+    ));
     row("another cluster", &input);
 
     let mut input = seen_by_leader();

@@ -1,5 +1,7 @@
 //! Situations of a cluster that has a leader: operator settings, clocks, stalled work and upgrades.
 
+use proto::finding::Advice;
+
 use super::*;
 
 /// Passes the description and the input of each situation to `row`.
@@ -59,11 +61,10 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     row("the runs of schedules do not start", &input);
 
     let mut input = healthy();
-    input.exposed = Some(
-        "every client of ZooKeeper can use the cluster's data, because n3 has no credentials for it: set \
-         coordination.auth_file on n3 as on n1, and restart taskd there"
-            .to_owned(),
-    );
+    input.exposed = Some(Advice::new(
+        "every client of ZooKeeper can use the cluster's data, because n3 has no credentials for it",
+        "set coordination.auth_file on n3 as on n1, and restart taskd there",
+    ));
     row("a node was forgotten when the others got credentials", &input);
 
     let mut input = healthy();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use diagnosis::MemberNote;
 use diagnosis::input::StatusInput;
+use diagnosis::{MemberNote, MemberRole};
 use dispatcher::RunnerSeen;
 use proto::operate::Operations;
 use proto::status::{LeaderStatus, MemberStatus};
@@ -29,9 +29,9 @@ pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
             .as_ref()
             .is_some_and(|leader| leader.node == member.node && leader.incarnation == member.incarnation);
         let role = match (leads, view.candidates.contains(&member.node)) {
-            (true, _) => "leader",
-            (false, true) => "candidate",
-            (false, false) => "member",
+            (true, _) => MemberRole::Leader,
+            (false, true) => MemberRole::Candidate,
+            (false, false) => MemberRole::Member,
         };
         let twins = of_that_name.get(&member.node).is_some_and(|count| *count > 1);
         MemberStatus {
@@ -39,7 +39,7 @@ pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
             sequence: member.sequence,
             node: member.node.clone(),
             address: member.address.clone(),
-            role: role.to_owned(),
+            role: role.to_string(),
             phase: if me { view.phase.to_string() } else { "unknown".to_owned() },
             priority: view.priorities.get(&member.node).copied().unwrap_or(0),
             slots: None,

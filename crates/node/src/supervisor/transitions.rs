@@ -20,6 +20,7 @@ use super::{
 };
 use crate::coordination;
 use client::net;
+use proto::finding::Advice;
 
 /// Interval at which the progress of the dispatcher's recovery is reported.
 const PROGRESS: Duration = Duration::from_millis(250);
@@ -44,7 +45,7 @@ impl QuorumFailure {
     }
 
     /// Returns the problem that a person has to solve first, and what to do.
-    fn barrier(&self) -> Option<String> {
+    fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Connect(_) => None,
             Self::Join(failure) => failure.barrier(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::Epoch;
+use proto::finding::Advice;
 use proto::level::Levels;
 
 use super::Driver;
@@ -19,13 +20,16 @@ impl Driver {
         let obstacle = obstacle(&self.nodes(is_open));
         let because = match &obstacle {
             None if is_open && calls.member.cluster.opened && self.options.coord.auth.is_some() => {
-                Some("an operator removed the protection: run taskd db protect")
+                Some(("an operator removed the protection", "run taskd db protect"))
             }
-            obstacle => obstacle.as_deref(),
+            obstacle => obstacle.as_ref().map(Advice::parts),
         };
-        self.exposed = because.map(|because| match is_open {
-            true => format!("every ZooKeeper client can access the cluster's data because {because}"),
-            false => format!("the cluster's data in ZooKeeper is protected, but {because}"),
+        self.exposed = because.map(|(because, hint)| {
+            let state = match is_open {
+                true => "every ZooKeeper client can access the cluster's data because",
+                false => "the cluster's data in ZooKeeper is protected, but",
+            };
+            Advice::new(&format!("{state} {because}"), hint)
         });
         let Some(leading) = &mut self.leading else { return };
         leading.protects &= because.is_none();

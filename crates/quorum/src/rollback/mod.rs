@@ -30,6 +30,7 @@ mod marks;
 mod verify;
 
 use clock::Instant;
+use proto::finding::Advice;
 
 pub use self::marks::Marks;
 pub(crate) use self::marks::Status;
@@ -62,13 +63,12 @@ impl Rollback {
         format!("{} ({})", Self::PROBLEM, self.evidence)
     }
 
-    /// Describes the rollback as an obstacle to leadership: "PROBLEM: REMEDY".
-    pub(crate) fn obstacle(&self) -> String {
+    /// Describes the rollback as an obstacle to leadership.
+    pub(crate) fn obstacle(&self) -> Advice {
+        let problem = self.problem();
         match self.resumes_at {
-            None => format!("{}: restore the latest data, or run {}", self.problem(), Self::COMMAND),
-            Some(_) => {
-                format!("{}: the data loss was accepted; wait for earlier attempts to stop", self.problem())
-            }
+            None => Advice::new(&problem, format!("restore the latest data, or run {}", Self::COMMAND)),
+            Some(_) => Advice::new(&problem, "the data loss was accepted; wait for earlier attempts to stop"),
         }
     }
 }
