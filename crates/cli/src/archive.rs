@@ -51,8 +51,7 @@ async fn adopt(
         bulk::confirm(&format!("adopt the files of cluster {cluster}"))?;
     }
     client.adopt_archive(cluster).await.map_err(|error| Failure::from(error).look("taskd archive status"))?;
-    output.either(|| json!({ "adopted": cluster }), || format!("adopted the files of cluster {cluster}"))?;
-    Ok(Exit::Ok)
+    output.finish(|| json!({ "adopted": cluster }), || format!("adopted the files of cluster {cluster}"))
 }
 
 /// Formats the archive's line in `taskd cluster status`.

@@ -68,8 +68,7 @@ pub(super) async fn count_and_apply(
             1 => format!("1 task matches; rerun without --dry-run to {action} it"),
             _ => format!("{matching} match; rerun without --dry-run to {action} them"),
         };
-        output.either(|| json(&counted), || text() + &omissions(&counted))?;
-        return Ok(Exit::Ok);
+        return output.finish(|| json(&counted), || text() + &omissions(&counted));
     }
     if !args.yes {
         omissions(&counted).lines().skip(1).for_each(output::say);

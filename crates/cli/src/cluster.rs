@@ -147,17 +147,15 @@ pub(super) async fn handover(client: &Client, output: Output, args: &HandoverArg
     if let Some(to) = args.to.as_ref().filter(|to| **to != leader) {
         return Err(Failure::new(Exit::Failure, format!("handover to {to} failed; {leader} is the leader")));
     }
-    output.either(|| serde_json::json!({ "leader": leader }), || format!("{leader} leads"))?;
-    Ok(Exit::Ok)
+    output.finish(|| serde_json::json!({ "leader": leader }), || format!("{leader} leads"))
 }
 
 pub(super) async fn priority(client: &Client, output: Output, args: &PriorityArgs) -> Result<Exit, Failure> {
     client.set_priority(args.node.clone(), args.priority).await?;
-    output.either(
+    output.finish(
         || serde_json::json!({ "node": args.node, "priority": args.priority }),
         || format!("set the priority of {} to {}", args.node, args.priority),
-    )?;
-    Ok(Exit::Ok)
+    )
 }
 
 pub(super) async fn finish_upgrade(
@@ -180,6 +178,5 @@ pub(super) async fn finish_upgrade(
         }
         text
     };
-    output.either(|| json(&finished), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&finished), text)
 }

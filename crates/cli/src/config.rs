@@ -307,8 +307,7 @@ pub(super) async fn history(client: &Client, output: Output) -> Result<Exit, Fai
             .collect();
         table(&["REVISION", "APPLIED", "AGE", "VIA NODE", "SIZE"], &rows)
     };
-    output.either(|| json(&entries), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&entries), text)
 }
 
 pub(super) async fn show(client: &Client, output: Output, revision: u64) -> Result<Exit, Failure> {

@@ -315,8 +315,7 @@ fn dry_run(output: Output, members: &Members, me: &str, planned: &[Planned]) -> 
         let text = files.join("\n").trim_end().to_owned();
         text + &members.odd_note().map_or_else(String::new, |note| format!("\n\nnote: {note}"))
     };
-    output.either(json, text)?;
-    Ok(Exit::Ok)
+    output.finish(json, text)
 }
 
 fn print(

@@ -40,8 +40,7 @@ pub(super) async fn failure(
     let (action, GroupArgs { group, yes, dry_run }, reason) = match command {
         FailureCommand::List { kind } => {
             let list = incidents::failures(client, kind.as_deref()).await?;
-            output.either(|| json(&list), || describe(&list))?;
-            return Ok(Exit::Ok);
+            return output.finish(|| json(&list), || describe(&list));
         }
         FailureCommand::Retry { args, .. } => (GroupAction::Retry, args, None),
         FailureCommand::Cancel(args) => (GroupAction::Cancel, args, None),

@@ -30,15 +30,13 @@ pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) 
     match command {
         JobCommand::List => {
             let jobs = client.jobs(None).await?;
-            output.either(|| json(&jobs), || describe::jobs(&jobs.jobs))?;
-            Ok(Exit::Ok)
+            output.finish(|| json(&jobs), || describe::jobs(&jobs.jobs))
         }
         JobCommand::Show(args) => {
             let job = client.jobs(Some(args.job.clone())).await?.jobs.pop();
             let job =
                 job.ok_or_else(|| Failure::new(Exit::NotFound, format!("job {} not found", args.job)))?;
-            output.either(|| json(&job), || describe::job(&job))?;
-            Ok(Exit::Ok)
+            output.finish(|| json(&job), || describe::job(&job))
         }
         JobCommand::Run(args) => start(client, output, args).await.map_err(with_wait(args.wait)),
         JobCommand::Runs(args) => runs(client, output, args).await,

@@ -34,8 +34,7 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
             paused.chain(unfit).map(|words| Tone::Busy.paint(&output::clean(&words))).collect();
         if first.is_empty() { table } else { format!("{}\n\n{table}", first.join("\n")) }
     };
-    output.either(|| json!({ "paused": json(&now.paused), "nodes": json(&now.nodes) }), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json!({ "paused": json(&now.paused), "nodes": json(&now.nodes) }), text)
 }
 
 fn row(node: &NodeView) -> (Tone, Vec<String>) {
@@ -92,8 +91,7 @@ pub(super) fn words(said: &Said) -> String {
 pub(super) async fn show(client: &Client, output: Output, name: &NodeId) -> Result<Exit, Failure> {
     let now = client.operations().await?;
     let node = now.nodes.iter().find(|node| node.node == *name).ok_or_else(|| missing(name))?;
-    output.either(|| json(node), || describe(&now, node))?;
-    Ok(Exit::Ok)
+    output.finish(|| json(node), || describe(&now, node))
 }
 
 fn missing(name: &NodeId) -> Failure {
@@ -178,7 +176,7 @@ pub(super) async fn undrain(client: &Client, output: Output, node: &NodeId) -> R
 
 pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Result<Exit, Failure> {
     client.forget_node(node.clone()).await?;
-    output.either(
+    output.finish(
         || json!({ "forgotten": node }),
         || {
             format!(
@@ -186,8 +184,7 @@ pub(super) async fn forget(client: &Client, output: Output, node: &NodeId) -> Re
                  lists {node} and it is powered off, run taskd node release {node}"
             )
         },
-    )?;
-    Ok(Exit::Ok)
+    )
 }
 
 /// Releases each node, even if another one is rejected, and returns the first failure.
@@ -247,8 +244,7 @@ pub(super) async fn quotas(client: &Client, output: Output) -> Result<Exit, Fail
         }
         quota_table(&now.quotas)
     };
-    output.either(|| json!({ "quotas": json(&now.quotas) }), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json!({ "quotas": json(&now.quotas) }), text)
 }
 
 fn quota_table(quotas: &[QuotaView]) -> String {
@@ -322,8 +318,7 @@ pub(super) fn report(
     done: &OperateDone,
     text: impl FnOnce() -> String,
 ) -> Result<Exit, Failure> {
-    output.either(|| json!({ "changed": done.changed, "now": json(&done.now) }), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json!({ "changed": done.changed, "now": json(&done.now) }), text)
 }
 
 /// Returns an operator's reason together with the operator's user name, which is read from the environment.

@@ -31,11 +31,10 @@ fn table(text: &str) -> Option<toml::Table> {
 pub(super) fn check_access(output: Output, path: &Path) -> Result<Exit, Failure> {
     let file = path.display();
     Rules::load(path).map_err(|error| Failure::new(Exit::Usage, text::with_causes(&error)))?;
-    output.either(
+    output.finish(
         || serde_json::json!({ "access_file": true, "warnings": [] }),
         || format!("{file}: valid access rules; set access.file to this file on every node"),
-    )?;
-    Ok(Exit::Ok)
+    )
 }
 
 /// Checks a node's configuration file like `taskd serve --config`, but permits missing values that the command line can set.

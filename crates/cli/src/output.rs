@@ -9,6 +9,8 @@ use serde_json::Value;
 pub(super) use view::json;
 
 use super::args::Format;
+use crate::exit::Exit;
+use crate::failure::Failure;
 
 const RED: &str = "\x1b[31m";
 const GREEN: &str = "\x1b[32m";
@@ -65,6 +67,16 @@ impl From<Format> for Output {
 impl Output {
     pub(super) fn is_json(self) -> bool {
         self.format == Format::Json
+    }
+
+    /// Prints the result of a command that has succeeded; see [`either`](Self::either).
+    pub(super) fn finish(
+        self,
+        json: impl FnOnce() -> Value,
+        text: impl FnOnce() -> String,
+    ) -> Result<Exit, Failure> {
+        self.either(json, text)?;
+        Ok(Exit::Ok)
     }
 
     /// Prints `json` in JSON format, otherwise `text`.

@@ -71,8 +71,7 @@ pub(super) async fn accept(
             "epoch": leader.as_ref().map(|leader| leader.epoch),
         })
     };
-    output.either(structured, || text)?;
-    Ok(Exit::Ok)
+    output.finish(structured, || text)
 }
 
 /// Waits until a leader serves. Nodes may restart meanwhile, so a failed query is repeated.

@@ -137,8 +137,7 @@ pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failur
         }
         text
     };
-    output.either(|| json!({ "schedules": json(&schedules) }), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json!({ "schedules": json(&schedules) }), text)
 }
 
 fn row(schedule: &ScheduleView) -> (Tone, Vec<String>) {

@@ -235,8 +235,7 @@ fn describe(output: Output, path: &Path, size: u64, snapshot: &Snapshot) -> Resu
             ("log", format!("{} segments, {} parts of large payloads", survey.segments.len(), bodies.len())),
         ])
     };
-    output.either(structured, text)?;
-    Ok(Exit::Ok)
+    output.finish(structured, text)
 }
 
 fn load(path: &Path) -> Result<(Snapshot, u64), Failure> {

@@ -23,12 +23,11 @@ pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Re
     if args.timeline {
         let mut timeline = Timeline::of(&task);
         timeline.add_callers(&callers(client, &task).await);
-        output.either(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)))?;
-        return Ok(Exit::Ok);
+        return output
+            .finish(|| json(&timeline), || super::timeline::text(&timeline, runner_column(&task.spec)));
     }
     let steps = if output.is_json() { String::new() } else { steps(client, &task).await };
-    output.either(|| json(&task), || describe(&task) + &steps)?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&task), || describe(&task) + &steps)
 }
 
 /// Returns the table of a run's steps after an empty line. Returns an empty string for any other task.
@@ -306,8 +305,7 @@ pub(super) async fn why(client: &Client, output: Output, args: &TaskId) -> Resul
         }
         text + &steps
     };
-    output.either(|| json(&why), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&why), text)
 }
 
 pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -> Result<Exit, Failure> {
@@ -348,8 +346,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
             count => format!("{id}  {state}requeued {count} dependent tasks"),
         };
         let dependents: Vec<_> = dependents.iter().map(ToString::to_string).collect();
-        output.either(|| serde_json::json!({ "id": id.to_string(), "dependents": dependents }), text)?;
-        return Ok(Exit::Ok);
+        return output.finish(|| serde_json::json!({ "id": id.to_string(), "dependents": dependents }), text);
     }
     let task = if args.ignore_dependencies {
         client.retry_ignoring_dependencies(id, false).await?;
@@ -375,8 +372,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
 
 pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {
     let task = client.acknowledge(&args.task.id, node::said(args.reason.as_ref())).await?;
-    output.either(|| json(&task), || format!("{}  {}; acknowledged", task.id, task.state))?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&task), || format!("{}  {}; acknowledged", task.id, task.state))
 }
 
 fn changed(output: Output, task: &TaskView) -> std::io::Result<()> {

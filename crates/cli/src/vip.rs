@@ -14,8 +14,7 @@ const EVENTS_SHOWN: usize = 10;
 
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
     let page = client.vips().await?;
-    output.either(|| json(&page), || describe(&page))?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&page), || describe(&page))
 }
 
 fn describe(page: &VipPage) -> String {
@@ -112,8 +111,7 @@ pub(super) async fn show(client: &Client, output: Output, name: &ServiceName) ->
         };
         return Err(Failure::new(Exit::NotFound, format!("service {name} not found; {known}")));
     };
-    output.either(|| json(service), || details(&page, service))?;
-    Ok(Exit::Ok)
+    output.finish(|| json(service), || details(&page, service))
 }
 
 fn details(page: &VipPage, service: &ServiceView) -> String {
@@ -205,8 +203,7 @@ pub(super) async fn why(client: &Client, output: Output, service: &ServiceName) 
         }
         text
     };
-    output.either(|| json(&why), text)?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&why), text)
 }
 
 pub(super) async fn order(client: &Client, output: Output, order: VipOrder) -> Result<Exit, Failure> {
@@ -224,6 +221,5 @@ pub(super) async fn order(client: &Client, output: Output, order: VipOrder) -> R
         }
     };
     let done = client.vip_order(order).await.map_err(|error| Failure::from(error).look(&look))?;
-    output.either(|| serde_json::json!({ "done": done }), || clean(&done))?;
-    Ok(Exit::Ok)
+    output.finish(|| serde_json::json!({ "done": done }), || clean(&done))
 }

@@ -13,8 +13,7 @@ const KINDS_SHOWN: usize = 3;
 
 pub(super) async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
     let list = client::workers::list(client).await?;
-    output.either(|| json(&list), || describe(&list))?;
-    Ok(Exit::Ok)
+    output.finish(|| json(&list), || describe(&list))
 }
 
 fn describe(list: &WorkerList) -> String {

@@ -53,15 +53,10 @@ pub trait Runners: Send + Sync + fmt::Debug {
 }
 
 /// Open connections to runners, by node.
+#[derive(Debug)]
 pub(crate) struct Clients {
     runners: Arc<dyn Runners>,
     up: Mutex<BTreeMap<NodeId, (String, RunnerRpcClient)>>,
-}
-
-impl fmt::Debug for Clients {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Clients").field("runners", &self.runners).finish_non_exhaustive()
-    }
 }
 
 /// Returns a call context whose deadline is `within` from now.

@@ -19,6 +19,7 @@ use std::time::Duration;
 use coord::log::{BodyRef, Change};
 use failpoints::Failpoints;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use lifecycle::StallDetector;
 use notices::FailureLog;
 use placement::{MemberInfo, Query, QueryResponse, StartResult};
@@ -31,7 +32,7 @@ use proto::{AttemptId, FencingToken, NodeId};
 use task_engine::{Effect, Now, Rejection, WorkerSync};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::batching::Batch;
@@ -267,8 +268,8 @@ impl Driver {
                 count = self.parts.reports.recv_many(&mut reported, TURN_MAX) => gone = count == 0,
                 count = self.parts.events.recv_many(&mut taken, TURN_MAX), if accepting => gone = count == 0,
                 () = std::future::ready(()), if self.behind => {}
-                () = sleep_until(self.rate_timer) => {}
-                () = sleep_until(self.postponed.deadline()) => {}
+                Some(()) = OptionFuture::from(self.rate_timer.map(sleep_until)) => {}
+                Some(()) = OptionFuture::from(self.postponed.deadline().map(sleep_until)) => {}
             }
             if gone {
                 // All handles are dropped; the owner of the loop still stops it.
@@ -521,14 +522,6 @@ impl Driver {
         }
         self.failures.close();
         self.io.shutdown().await;
-    }
-}
-
-/// Waits until `deadline`, or forever if there is none.
-async fn sleep_until(deadline: Option<tokio::time::Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
     }
 }
 

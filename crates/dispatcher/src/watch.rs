@@ -26,6 +26,7 @@ struct Watcher<R> {
 
 /// Calls that wait until one of their tasks changes. `R` is what is needed to answer a call.
 #[derive(Debug)]
+#[derive_where::derive_where(Default)]
 pub(crate) struct Watchers<R> {
     next: u64,
     calls: Shares,
@@ -34,19 +35,6 @@ pub(crate) struct Watchers<R> {
     /// For each task, the calls that wait for it, with the revision that each caller has seen.
     by_task: BTreeMap<TaskId, BTreeMap<u64, u64>>,
     by_time: BTreeSet<(Instant, u64)>,
-}
-
-impl<R> Default for Watchers<R> {
-    fn default() -> Self {
-        Self {
-            next: 0,
-            calls: Shares::default(),
-            watched: Shares::default(),
-            all: BTreeMap::new(),
-            by_task: BTreeMap::new(),
-            by_time: BTreeSet::new(),
-        }
-    }
 }
 
 impl<R> Watchers<R> {

@@ -31,6 +31,7 @@ pub trait Series: fmt::Debug + Send + Sync + 'static {
 ///
 /// The first names each get metrics of their own, and all others share those of [`OTHER`]. A name is never forgotten, because a
 /// counter must not go back.
+#[derive(Clone)]
 pub struct ByName<M>(Arc<Inner<M>>);
 
 /// Place for a name and its metric, free until the name comes.
@@ -68,12 +69,6 @@ impl<M: Series> ByName<M> {
         }
         let mut entries = named.iter().map(|entry| entry.get_or_init(|| (name.into(), create())));
         entries.find(|(known, _)| **known == *name).map_or(other, |(_, metric)| metric)
-    }
-}
-
-impl<M> Clone for ByName<M> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
     }
 }
 

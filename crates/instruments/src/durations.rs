@@ -11,9 +11,10 @@ use prometheus_client::metrics::MetricType;
 /// Histogram of durations, in seconds. Cheap to clone: clones count together.
 ///
 /// That of `prometheus-client` takes a lock for each observation; this one does two atomic additions.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Durations(Arc<Inner>);
 
+#[derive(Debug)]
 struct Inner {
     /// Upper bounds of the buckets, in seconds, ascending.
     bounds: &'static [f64],
@@ -43,12 +44,6 @@ impl Durations {
     /// Returns the number of durations that were counted.
     pub fn count(&self) -> u64 {
         self.0.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
-    }
-}
-
-impl fmt::Debug for Durations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Durations").field("count", &self.count()).finish_non_exhaustive()
     }
 }
 

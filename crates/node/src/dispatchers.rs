@@ -20,22 +20,13 @@ const LOCAL_BUFFER: usize = 256;
 /// Builds a dispatcher each time that this node becomes the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Dispatchers {
-    options: dispatcher::Options,
-    members: watch::Receiver<Arc<Vec<dispatcher::MemberInfo>>>,
-    peers: Peers,
-    node_state: StateWatch,
+    pub(crate) options: dispatcher::Options,
+    pub(crate) members: watch::Receiver<Arc<Vec<dispatcher::MemberInfo>>>,
+    pub(crate) peers: Peers,
+    pub(crate) node_state: StateWatch,
 }
 
 impl Dispatchers {
-    pub(crate) fn new(
-        options: dispatcher::Options,
-        members: watch::Receiver<Arc<Vec<dispatcher::MemberInfo>>>,
-        peers: Peers,
-        node_state: StateWatch,
-    ) -> Self {
-        Self { options, members, peers, node_state }
-    }
-
     /// Returns the options for a new dispatcher, with the address at which the coordination service can be reached now. An
     /// embedded service has no address until it listens.
     pub(crate) fn options(&self) -> dispatcher::Options {

@@ -45,11 +45,11 @@ async fn record_grant(marks: &Marks, clock: &SharedClock, reply: &HeartbeatReply
 /// The runner's link to the leader, in this process or on another node.
 #[derive(Clone, Debug)]
 pub(crate) struct ToLeader {
-    node_state: StateWatch,
-    peers: Peers,
-    address: String,
-    clock: SharedClock,
-    marks: Arc<Marks>,
+    pub(crate) node_state: StateWatch,
+    pub(crate) peers: Peers,
+    pub(crate) address: String,
+    pub(crate) clock: SharedClock,
+    pub(crate) marks: Arc<Marks>,
 }
 
 /// The leader's dispatcher: in this process, or on another node at an address.
@@ -59,16 +59,6 @@ enum Found {
 }
 
 impl ToLeader {
-    pub(crate) fn new(
-        node_state: StateWatch,
-        peers: Peers,
-        address: String,
-        clock: SharedClock,
-        marks: Arc<Marks>,
-    ) -> Self {
-        Self { node_state, peers, address, clock, marks }
-    }
-
     async fn find(&self) -> Result<Found, LinkError> {
         if let Some(handle) = self.node_state.dispatcher().filter(|_| !self.node_state.has_leader_hint()) {
             // This node leads now, so the former leader's silence no longer matters.

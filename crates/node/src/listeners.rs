@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use client::net::{
     Arrival, DEFAULT_SOCKET, Door, Identity, Incoming, Limits, Listener, SharedNetwork, Unread,
 };
+use futures::future::OptionFuture;
 use nix::unistd::Uid;
 use proto::DEFAULT_PORT;
 use rustix::process::{Resource, getrlimit};
@@ -75,17 +76,9 @@ impl Listeners {
         let Self { port, socket, http } = self;
         tokio::select! {
             arrival = port.next() => arrival.into(),
-            Some(arrival) = next(socket.as_mut(), Listener::next) => arrival.into(),
-            Some(arrival) = next(http.as_mut(), HttpPort::accept) => Accepted::Http(arrival),
+            Some(arrival) = OptionFuture::from(socket.as_mut().map(Listener::next)) => arrival.into(),
+            Some(arrival) = OptionFuture::from(http.as_mut().map(HttpPort::accept)) => Accepted::Http(arrival),
         }
-    }
-}
-
-/// Returns what `accept` returns for a listener. `None`, at once, if there is no such listener.
-async fn next<L, A>(listener: Option<&mut L>, accept: impl AsyncFnOnce(&mut L) -> A) -> Option<A> {
-    match listener {
-        Some(listener) => Some(accept(listener).await),
-        None => None,
     }
 }
 

@@ -108,13 +108,13 @@ impl Resources {
         let failsafe_ready =
             failsafe::Failsafe::new(self.failsafe_options(roster_peers.clone(), &heartbeats, rng.random()));
         let failsafe = failsafe_ready.handle();
-        let to_leader = ToLeader::new(
-            node_state.clone(),
-            peers.clone(),
-            address.clone(),
-            Arc::clone(clock),
-            Arc::clone(&marks),
-        );
+        let to_leader = ToLeader {
+            node_state: node_state.clone(),
+            peers: peers.clone(),
+            address: address.clone(),
+            clock: Arc::clone(clock),
+            marks: Arc::clone(&marks),
+        };
         let components = Components {
             failsafe: failsafe_ready,
             keeper: self.keeper_options().map(|options| KeeperStart { options, seed: rng.random() }),
@@ -126,12 +126,12 @@ impl Resources {
             marks: Arc::clone(&marks),
             ..self.quorum_options(rng_seed, vips_gone.subscribe())
         };
-        let dispatchers = Dispatchers::new(
-            self.dispatcher_options(rng_seed, &membership, &failsafe),
-            membership.members(),
-            peers.clone(),
-            node_state.clone(),
-        );
+        let dispatchers = Dispatchers {
+            options: self.dispatcher_options(rng_seed, &membership, &failsafe),
+            members: membership.members(),
+            peers: peers.clone(),
+            node_state: node_state.clone(),
+        };
         let (standby, reader) = standby::new(dispatchers.clone(), Arc::clone(clock));
         let layout = coord::Layout::new(config.coordination.root.clone());
         let (settles, settler) =

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clock::SharedClock;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use lifecycle::Mutex;
 use proto::AttemptId;
 use proto::runner::Outcome;
@@ -132,7 +132,7 @@ pub(crate) async fn run(
             }
             Err(error) => (failed(error), None),
         },
-        () = after(inside.run_timeout) => (AttemptEnd::TimedOut, Some(inside.grace)),
+        Some(()) = OptionFuture::from(inside.run_timeout.map(time::sleep)) => (AttemptEnd::TimedOut, Some(inside.grace)),
         after_ms = inside.progress_timed_out(&permit) => (AttemptEnd::NoProgress { after_ms }, Some(inside.grace)),
     };
     inside.cancelled.cancel();
@@ -208,13 +208,6 @@ impl InProcessAttempt {
 fn failed(WorkError { message, permanent }: WorkError) -> AttemptEnd {
     let message = shortened(message);
     if permanent { AttemptEnd::Refused { message } } else { AttemptEnd::Failed { message } }
-}
-
-async fn after(timeout: Option<Duration>) {
-    match timeout {
-        Some(timeout) => time::sleep(timeout).await,
-        None => std::future::pending().await,
-    }
 }
 
 #[cfg(test)]

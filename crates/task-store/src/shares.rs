@@ -57,6 +57,7 @@ impl Shares {
 /// An account with less than half of an equal share of the total weight loses nothing. The other half of the limit goes to the
 /// newest items, so that the old items of many idle kinds cannot displace the recent ones of a busy kind.
 #[derive(Debug)]
+#[derive_where::derive_where(Default)]
 pub(crate) struct EvictionQueue<T> {
     /// The weight and the items of each account that has any.
     accounts: BTreeMap<Account, (u64, BTreeSet<T>)>,
@@ -65,12 +66,6 @@ pub(crate) struct EvictionQueue<T> {
     /// The lowest item of each account.
     heads: BTreeSet<T>,
     weight: u64,
-}
-
-impl<T> Default for EvictionQueue<T> {
-    fn default() -> Self {
-        Self { accounts: BTreeMap::new(), by_weight: BTreeSet::new(), heads: BTreeSet::new(), weight: 0 }
-    }
 }
 
 impl<T: Copy + Ord> EvictionQueue<T> {

@@ -36,8 +36,7 @@ pub(crate) fn show(output: Output, args: &ShowCertArgs) -> Result<Exit, Failure>
         files => of(files)?,
     };
     let json = || json!({ "certificates": certificates.iter().map(structured).collect::<Vec<_>>(), "key": key.into_str() });
-    output.either(json, || format!("{}{}", table(&certificates), key.sentence()))?;
-    Ok(Exit::Ok)
+    output.finish(json, || format!("{}{}", table(&certificates), key.sentence()))
 }
 
 /// Returns what this machine has: a CA with everything that it has signed, or else a bundle in one of the usual places.

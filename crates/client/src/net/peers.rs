@@ -43,6 +43,7 @@ struct Inner {
 }
 
 #[derive(Debug)]
+#[derive_where::derive_where(Default)]
 struct Pool<C>(Mutex<BTreeMap<String, Slot<C>>>);
 
 /// Place for the client of one address. Its lock makes concurrent callers wait for the same attempt to connect.
@@ -214,12 +215,6 @@ async fn let_go_when_idle<C>(slot: Weak<tokio::sync::Mutex<Option<Cached<C>>>>) 
                 return;
             }
         }
-    }
-}
-
-impl<C> Default for Pool<C> {
-    fn default() -> Self {
-        Self(Mutex::default())
     }
 }
 

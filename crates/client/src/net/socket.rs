@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::frames::Frames;
-use super::rewound::Rewound;
+use super::rewound::rewound;
 use super::{MessagePack, Origin};
 
 /// Time without traffic after which the kernel starts to check whether the peer is still alive.
@@ -193,7 +193,7 @@ impl Wire {
     /// Returns the connection with everything that was read and not understood.
     pub(super) fn unread(self) -> Box<dyn Duplex> {
         let parts = self.0.into_parts();
-        Box::new(Rewound { read: parts.read_buf, rest: parts.io })
+        rewound(parts.read_buf, parts.io)
     }
 
     /// Makes the connection ready for the requests of a caller, who is not trusted with this node's memory.

@@ -64,7 +64,7 @@ pub use self::stop_request::{StopCause, StopReport, StopRequester};
 use self::transitions::QuorumFailure;
 use self::vip_moves::VipMoves;
 use self::vips::VipSession;
-use self::watchdog::{Hang, Limits, WatchdogHandle};
+use self::watchdog::{Limits, WatchdogHandle, Wedge};
 use crate::config::{Config, OnStop};
 use crate::dispatchers::Dispatchers;
 use crate::node_state::{Ending, StateSender, Wedged};
@@ -349,7 +349,7 @@ impl Supervisor {
                 }
                 Some(done) = self.transitions.join_next_with_id() => self.returned(done),
                 () = view_changed(&mut self.view) => {}
-                () = facts_changed(&mut self.options.facts) => self.hand_over_facts(),
+                Ok(()) = self.options.facts.changed() => self.hand_over_facts(),
                 failure = keeper_failed(&self.keeper), if self.stopping.is_none() => {
                     self.fail(Part::Keeper, &failure);
                 }
@@ -417,20 +417,17 @@ impl Supervisor {
 
     /// Returns the component that blocks its thread, according to the watchdog. `None` if no component does.
     fn wedged(&self, now: Instant) -> Option<Wedged> {
-        let Some(Hang::Blocked(blocked)) = self.watchdog.hang() else { return None };
-        let since = now - blocked.blocked_for;
+        let Some(Wedge::Component { component, phase, blocked_for, .. }) = self.watchdog.hang() else {
+            return None;
+        };
+        let since = now - blocked_for;
         let known = self
             .published
             .borrow()
             .wedged
-            .filter(|known| known.component == blocked.component && known.phase == blocked.phase);
+            .filter(|known| known.component == component && known.phase == phase);
         // Watchdog and loop run at different times, so an ongoing hang keeps the start that was recorded first.
-        Some(known.unwrap_or(Wedged {
-            component: blocked.component,
-            phase: blocked.phase,
-            since,
-            ends_at: since + Limits::default().end,
-        }))
+        Some(known.unwrap_or(Wedged { component, phase, since, ends_at: since + Limits::default().end }))
     }
 
     fn ending_now(&self) -> Option<Ending> {
@@ -475,10 +472,4 @@ async fn view_changed(view: &mut Option<watch::Receiver<Arc<quorum::View>>>) {
         return;
     }
     std::future::pending().await
-}
-
-async fn facts_changed(facts: &mut watch::Receiver<vip::Facts>) {
-    if facts.changed().await.is_err() {
-        std::future::pending::<()>().await;
-    }
 }

@@ -83,24 +83,12 @@ impl Driver {
             let number = |links: &Links| links.get(name).map(|link| link.link);
             number(&links).is_some_and(|link| number(&old) != Some(link))
         };
-        let moved: Vec<_> = self
-            .services
-            .iter()
-            .filter(|(_, local)| local.places.iter().any(|(name, _)| is_another(name)))
-            .map(|(service, _)| service.clone())
-            .collect();
-        for service in moved {
+        for service in self.services_where(|local| local.places.iter().any(|(name, _)| is_another(name))) {
             self.feed(&service, Event::Redefined);
         }
         for (name, link) in links.iter().filter(back) {
             let anew = old.get(name).is_none_or(|before| before.link != link.link || before.mac != link.mac);
-            let on: Vec<_> = self
-                .services
-                .iter()
-                .filter(|(_, local)| local.is_on(name))
-                .map(|(service, _)| service.clone())
-                .collect();
-            for service in on {
+            for service in self.services_where(|local| local.is_on(name)) {
                 if anew && self.services.get(&service).is_some_and(|local| !local.put.is_empty()) {
                     self.listen(&service);
                 }

@@ -46,6 +46,7 @@ use crate::view::{EVENTS_MAX, View};
 
 use cluster::Cluster;
 use failsafe::Asking;
+use futures::future::OptionFuture;
 use jobs::Job;
 use local::Local;
 use orders::Placing;
@@ -261,12 +262,7 @@ impl Driver {
     /// Safe: an event is either returned or stays in its source.
     async fn next(&mut self) -> Event {
         let wake = self.wake();
-        let watch = async {
-            match &mut self.watch {
-                Some(watch) => watch.next().await,
-                None => std::future::pending().await,
-            }
-        };
+        let watch = OptionFuture::from(self.watch.as_mut().map(|watch| watch.next()));
         let coordination = async {
             let Some(Connected { followers, commits, state, .. }) = &mut self.connected else {
                 return std::future::pending().await;
@@ -278,21 +274,16 @@ impl Driver {
                 else => std::future::pending().await,
             }
         };
-        let placed = async {
-            match &mut self.placing {
-                Some(placing) => placing.placer.written().await,
-                None => std::future::pending().await,
-            }
-        };
+        let placed = OptionFuture::from(self.placing.as_mut().map(|placing| placing.placer.written()));
         // Kernel and lease events come first, since addresses may have to be removed because of them.
         tokio::select! {
             biased;
             Ok(()) = self.mode_seen.changed() => Event::Mode(*self.mode_seen.borrow_and_update()),
             Some(said) = self.notices.1.recv() => Event::Notice(said),
-            event = watch => Event::Net(event),
+            Some(event) = watch => Event::Net(event),
             Some(job) = self.jobs.join_next_with_id() => Event::Job(job),
             event = coordination => event,
-            event = placed => Event::Placed(event),
+            Some(event) = placed => Event::Placed(event),
             Ok(()) = self.control.changed() => Event::Control,
             Ok(()) = self.fitness.changed() => Event::Fitness,
             Ok(()) = self.facts.changed() => Event::Facts,
@@ -375,16 +366,15 @@ impl Driver {
     /// Wakes the state machine of each service whose deadline has passed.
     fn due(&mut self) {
         let now = self.options.clock.now();
-        let due = |local: &Local| local.core.wake().is_some_and(|at| at <= now);
-        let services: Vec<_> = self
-            .services
-            .iter()
-            .filter(|(_, local)| due(local))
-            .map(|(service, _)| service.clone())
-            .collect();
+        let services = self.services_where(|local| local.core.wake().is_some_and(|at| at <= now));
         for service in services {
             self.feed(&service, HolderEvent::Tick);
         }
+    }
+
+    /// Returns the names of the services that `filter` selects.
+    fn services_where(&self, filter: impl Fn(&Local) -> bool) -> Vec<ServiceName> {
+        self.services.iter().filter(|(_, local)| filter(local)).map(|(name, _)| name.clone()).collect()
     }
 
     fn guard_changed(&mut self) {

@@ -1,6 +1,5 @@
 //! Classifies an observation of the watchdog. Pure.
 
-use std::fmt;
 use std::time::Duration;
 
 use lifecycle::Blocked;
@@ -37,38 +36,11 @@ pub(super) struct Observation<'a> {
     pub(super) blocked: Option<(Blocked, Duration)>,
 }
 
-/// Reasons for the watchdog to give up the node's leadership.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Hang {
-    /// A component blocks a thread.
-    Blocked(Blocked),
-    /// The supervisor's loop stands still, although it blocks no thread. Contains its last activity, and for how long it has
-    /// stood still.
-    Silent(String, Duration),
-}
-
-impl From<Hang> for Wedge {
-    fn from(trouble: Hang) -> Self {
-        match trouble {
-            Hang::Blocked(Blocked { component, phase, phase_for, what, blocked_for }) => {
-                Self::Component { component, phase, phase_for, what, blocked_for }
-            }
-            Hang::Silent(at, silent) => Self::Loop { at, silent },
-        }
-    }
-}
-
-impl fmt::Display for Hang {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Wedge::from(self.clone()).fmt(f)
-    }
-}
-
 /// What the watchdog does after a check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Well,
-    GiveUp(Hang),
+    GiveUp(Wedge),
     End(Wedge),
 }
 
@@ -78,15 +50,17 @@ pub(super) fn decide(seen: &Observation<'_>, limits: &Limits) -> Action {
     let blocked = seen.blocked.as_ref().filter(|(_, awake)| *awake >= limits.give_up);
     let silent = (seen.silent >= limits.give_up).then_some(seen.silent);
     let trouble = match (blocked, silent) {
-        (Some((blocked, _)), _) => Some(Hang::Blocked(blocked.clone())),
-        (None, Some(silent)) => Some(Hang::Silent(seen.at.to_owned(), silent)),
+        (Some(&(Blocked { component, phase, phase_for, what, blocked_for }, _)), _) => {
+            Some(Wedge::Component { component, phase, phase_for, what, blocked_for })
+        }
+        (None, Some(silent)) => Some(Wedge::Loop { at: seen.at.to_owned(), silent }),
         (None, None) => None,
     };
     let longest = blocked.map(|(_, awake)| *awake).max(silent);
     match (trouble, seen.stop) {
-        (Some(trouble), Some((_, true))) => Action::End(trouble.into()),
+        (Some(trouble), Some((_, true))) => Action::End(trouble),
         (None, Some((took, true))) => Action::End(Wedge::Stop { at: seen.at.to_owned(), took }),
-        (Some(trouble), _) if longest >= Some(limits.end) => Action::End(trouble.into()),
+        (Some(trouble), _) if longest >= Some(limits.end) => Action::End(trouble),
         (Some(trouble), _) => Action::GiveUp(trouble),
         (None, _) => Action::Well,
     }

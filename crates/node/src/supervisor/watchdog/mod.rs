@@ -32,8 +32,8 @@ use clock::{Instant, SharedClock};
 use coord::LeaseFlag;
 use lifecycle::Mutex;
 
+pub(crate) use self::hang::Limits;
 use self::hang::{Action, Observation, decide};
-pub(crate) use self::hang::{Hang, Limits};
 use self::pauses::Pauses;
 pub use self::wedge::{HangPolicy, Wedge};
 use super::stall_detectors::StallDetectors;
@@ -61,7 +61,7 @@ struct State {
     /// Handle through which the watchdog gives up the leadership and leaves the election.
     quorum: Option<quorum::Handle>,
     /// Reason why the watchdog has given up the leadership. `None` once nothing hangs any more.
-    hang: Option<Hang>,
+    hang: Option<Wedge>,
     done: bool,
 }
 
@@ -115,7 +115,7 @@ impl WatchdogHandle {
     }
 
     /// Returns the reason why the watchdog has given up the leadership. `None` if nothing hangs.
-    pub(crate) fn hang(&self) -> Option<Hang> {
+    pub(crate) fn hang(&self) -> Option<Wedge> {
         self.0.state.lock().hang.clone()
     }
 }
@@ -228,7 +228,7 @@ fn watch(inner: &Inner, limits: Limits, stalls: &StallDetectors, on_hang: &dyn H
 }
 
 /// Gives up this node's leadership at once, so that another node can lead.
-fn give_up(state: &mut State, hang: Hang, limits: &Limits) {
+fn give_up(state: &mut State, hang: Wedge, limits: &Limits) {
     if let Some(known) = &mut state.hang {
         *known = hang;
         return;
