@@ -13,7 +13,7 @@ pub const fn attempt_id(task: TaskId, number: u32) -> AttemptId {
     AttemptId { task, number }
 }
 
-/// How far the leader has come with sending an attempt to its runner.
+/// The progress of sending an attempt to its runner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// The attempt has not been sent to any runner.
@@ -61,7 +61,7 @@ pub struct Open {
     pub left: Option<Box<str>>,
 }
 
-/// How the end of an attempt counts against the task's retries.
+/// The effect of an attempt's outcome on the task's retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
     /// The attempt counts toward the task's limit.

@@ -1,7 +1,7 @@
 //! Hooks: commands that run, as tasks of their own, after another task has failed.
 //!
 //! A failed task's record states that its hook is due until the hook exists. The hook's ID follows from the failed task's ID and
-//! the time of its end, and the hook is written before the record that clears the mark. So the next leader creates missing
+//! the time of its end, and the hook is written before the record that clears the mark. The next leader thus creates missing
 //! hooks, and none twice.
 
 mod callbacks;

@@ -9,7 +9,7 @@
 //! - One of its locks or limits is used up. The task moves to the *lane* of its class for tasks that need the same key. The lane
 //!   waits until a place under that key is given back.
 //!
-//! So a pass costs as many checks as there are assignments and changes, however many tasks wait. A node or limit that may have
+//! A pass therefore costs as many checks as there are assignments and changes, however many tasks wait. A node or limit that may have
 //! room again has its own entry in the order, at the place of the first task that waits for it. Tasks then come back one by one, in
 //! their order, and only while there is room.
 //!
@@ -54,7 +54,7 @@ struct Class {
     len: usize,
 }
 
-/// What has to happen before a class of tasks is examined again.
+/// The event after which a class of tasks is examined again.
 #[derive(Debug)]
 enum ClassState {
     /// Nothing: the next round of assignments examines the first task of the class.
@@ -96,7 +96,7 @@ impl Waiting {
     }
 }
 
-/// What a round of assignments examines: a group of tasks, or a limit or node that may have room again.
+/// The subject of a round of assignments: a group of tasks, or a limit or node that may have room again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
     Class(ClassId),

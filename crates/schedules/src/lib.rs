@@ -41,7 +41,7 @@ pub use self::commands::{check_schedule_task, schedule_bytes};
 pub use self::configure::is_same;
 pub use self::stalls::{GRACE, SCAN_PAUSE, StallCause};
 
-/// What the leader keeps in memory about schedules besides their records: parsed cron expressions, timers and problems.
+/// The in-memory state of schedules besides their records: parsed cron expressions, timers and problems.
 #[derive(Debug, Default)]
 pub struct Schedules {
     /// Schedules with a valid cron expression, by the key of their record.

@@ -33,7 +33,7 @@ const CATCH_UP_MAX: u32 = 10_000;
 /// Pause before a schedule tries again to create a task for which there was no room.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// How much work the schedules may still do in one turn, so that other requests do not wait for long.
+/// The work that schedules may still do in one turn, so that other requests do not wait for long.
 #[derive(Debug)]
 struct Budget {
     tasks: usize,
@@ -52,7 +52,7 @@ impl Budget {
     }
 }
 
-/// What is left to do for a schedule after a round in which its due times were handled.
+/// The remaining work of a schedule after a round in which its due times were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     /// Nothing, until its next due time comes.

@@ -19,7 +19,7 @@ pub enum Effect {
     DeleteOutputs(Vec<(NodeId, AttemptId)>),
 }
 
-/// What has to happen when a timer fires.
+/// The action of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// The task's delay is over, so it can be queued.

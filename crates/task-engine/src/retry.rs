@@ -1,7 +1,7 @@
 //! Decisions after an attempt without success.
 //!
 //! A failed attempt is followed by another while failed and lost attempts together are at most `retries.max`. A lost attempt is
-//! followed by another while they are at most `max(retries.max, LOST_MAX)`. So a task without retries survives a few lost nodes,
+//! followed by another while they are at most `max(retries.max, LOST_MAX)`. A task without retries thus survives a few lost nodes,
 //! and one that takes its nodes down ends as dead.
 //!
 //! Attempts that failed because of their node, or were terminated by a graceful shutdown, are not charged to the task. [`Spared`]
@@ -61,7 +61,7 @@ fn shortened(pause_ms: u64, jitter: f64) -> u64 {
     pause_ms - (pause_ms as f64 * 0.25 * jitter.clamp(0.0, 1.0)) as u64
 }
 
-/// What happens to a task after an attempt has ended.
+/// The next step for a task after an attempt has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// The task is queued immediately.

@@ -244,8 +244,8 @@ tasks. If a daemon was killed, its tasks keep running until they are fenced
 this period. With a different root path, wait that long before you restore.
 
 To restore a node that uses coordination.embedded, stop the node, move DATA_DIR
-aside, and run `taskd keeper --data-dir DATA_DIR/keeper` as the node's user.
-Restore into that keeper, stop it, and start the node. See docs/guides/backup.md.
+aside, and run `restore` with the node's --config as the node's user. Then start
+the node. See docs/guides/backup.md.
 
 The restored cluster reads the old cluster's files in the archive, and deletes
 them only after `taskd archive adopt`. If the archive is in the old DATA_DIR,

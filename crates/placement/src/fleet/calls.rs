@@ -22,7 +22,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(500);
 /// Number of attempts whose output one response to a heartbeat may tell the runner to delete.
 const PURGED_PER_RESPONSE_MAX: usize = 1_024;
 
-/// What the result of a call means for further calls that ask the same runner to start attempts.
+/// The effect of a call's result on further calls that ask the same runner to start attempts.
 #[derive(Debug, Default)]
 pub struct CallEnd {
     /// Time for which no further attempt is sent to the runner; none if there is no reason to wait.

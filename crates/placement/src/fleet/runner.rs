@@ -27,7 +27,7 @@ pub struct Runner {
     pub incarnation: Option<Incarnation>,
     /// Incarnation of the node that has announced its shutdown, so that it starts no attempt any more.
     pub(super) parted: Option<Incarnation>,
-    /// What the runner offers, such as labels, kinds of tasks and slots. It is changed only by
+    /// The runner's capacity, such as labels, kinds of tasks and slots. It is changed only by
     /// [`Fleet::offer`](super::Fleet::offer), which updates the indices as well.
     pub capacity: Capacity,
     /// The runner's labels, sorted, with [`ANY`](crate::queue::ANY) in front.

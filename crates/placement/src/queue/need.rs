@@ -16,7 +16,7 @@ pub(crate) fn worker_label(kind: &str) -> Label {
     ("\u{1}worker".to_owned(), kind.to_owned())
 }
 
-/// What a task requires of its node. Tasks with equal requirements wait in the queue as one class.
+/// A task's requirements for its node. Tasks with equal requirements wait in the queue as one class.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Need {
     /// The task kind that the node must run.

@@ -6,7 +6,7 @@ use std::ops::Bound::{self, Unbounded};
 use super::ClassId;
 use super::need::{Label, Place};
 
-/// How a class of tasks is filed for which no node has room.
+/// The index entry of a class of tasks for which no node has room.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Parked {
     /// A label that the tasks require, or [`ANY`](super::ANY) if they require none. Only nodes with this label can run the tasks.

@@ -3,7 +3,7 @@
 //!
 //! By rule (c) of the task fence, a new incarnation of a node ends what earlier ones ran. An attempt that it *adopts* instead is
 //! in its list of running attempts. The attempt then belongs to the new incarnation, together with the right to run that the old
-//! one had. So each attempt has one incarnation at a time, and its fence never gets shorter.
+//! one had. Each attempt therefore has one incarnation at a time, and its fence never gets shorter.
 //!
 //! A planned restart requests a longer right to run first. The log records that before the runner learns of it, for that node
 //! alone, until the time is over.

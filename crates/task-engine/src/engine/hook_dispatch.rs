@@ -12,8 +12,8 @@ use super::Engine;
 /// Upper bound on the commands that one pass examines, so that other requests do not wait for long.
 const COMMANDS_MAX: usize = 256;
 
-/// Key of the limit for commands that run after failures, and how many of them may run at the same time. So ten thousand failures
-/// at once still leave room for other tasks.
+/// Key of the limit for commands that run after failures, and how many of them may run at the same time. Even ten thousand
+/// simultaneous failures leave room for other tasks.
 pub const HOOK_LIMIT: (&str, u32) = ("taskd/on-failure", 8);
 
 impl Engine {

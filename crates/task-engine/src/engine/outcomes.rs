@@ -263,7 +263,7 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
     }
 }
 
-/// Removes the record of the attempt before `number` if that attempt never started. So of several such attempts in a row only the
+/// Removes the record of the attempt before `number` if that attempt never started. Of several such attempts in a row, only the
 /// last is kept.
 fn drop_never_started(task: &mut Task, number: u32) {
     task.attempts.retain(|attempt| {

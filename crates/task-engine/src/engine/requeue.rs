@@ -31,7 +31,7 @@ const DELIVERY_ROUNDS: u32 = 4;
 /// Upper bound on the number of failed tasks that an explanation follows back to the one that failed first.
 const CAUSES_MAX: usize = 1_000;
 
-/// What a retry does if a dependency has finished with a result that does not allow the task to run.
+/// The behavior of a retry if a dependency has finished with a result that does not allow the task to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unmet {
     /// Rejects the retry.
