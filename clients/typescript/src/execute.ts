@@ -7,7 +7,7 @@ import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
 import { clip, encode, type Json } from "./json.js";
 import { argumentsOf, failureOf, inputOf, parsePayload } from "./payload.js";
 import { CHECKPOINT_BYTES_MAX, type Outcome, type Payload, type Report, type Start } from "./protocol.js";
-import { captureError, withScope } from "./sentry.js";
+import { captureError, hasSentry, withScope } from "./sentry.js";
 import { withTraceparent } from "./trace.js";
 
 export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
@@ -15,6 +15,8 @@ export type AroundHook = (context: Context, run: () => Promise<unknown>) => unkn
 /** The connection between an attempt and the worker that runs it. */
 export interface Controls {
   readonly signal: AbortSignal;
+  /** Equals `signal.aborted`, without the cost of creating the signal. */
+  readonly isAborted?: boolean;
   report(report: Report): void;
 }
 
@@ -57,7 +59,7 @@ export function execute(
       const permanent = hasReturned || error instanceof Fail || !(isRetry || isRetryable(definition, error));
       const isExpected = (isRetry || retryOn) && !permanent && start.retries_left > 0;
       // The supervisor reports timeouts, because the handler may never settle.
-      if (!isExpected && !controls.signal.aborted) captureError(error);
+      if (!isExpected && !(controls.isAborted ?? controls.signal.aborted)) captureError(error);
       return { ...failed, permanent, retry_after_ms: isRetry ? error.afterMs : undefined };
     }
   };
@@ -65,7 +67,8 @@ export function execute(
     { start, traceparent, context },
     withTraceparent<Promise<Outcome>>,
     traceparent,
-    () => withScope(start, run),
+    // Each frame makes the errors of the handler more expensive.
+    hasSentry() ? () => withScope(start, run) : run,
   );
 }
 

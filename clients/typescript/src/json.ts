@@ -84,6 +84,7 @@ function describe(value: unknown): string {
 
 /** Shortens text to at most `bytesMax` bytes and replaces lone surrogates, which the node would reject. */
 export function clip(text: string, bytesMax: number): string {
+  if (text.length <= bytesMax && Buffer.byteLength(text) === text.length) return text;
   const bytes = Buffer.from(text.slice(0, bytesMax));
   let end = Math.min(bytes.length, bytesMax);
   while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;

@@ -40,6 +40,7 @@ export interface Start {
   inputs?: TaskResult[];
   /** A 0.3 node omits this field. */
   isolate?: boolean;
+  locked?: boolean;
   failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
   step?: { run: string; job: string; step: string; index?: number };

@@ -33,6 +33,10 @@ function strategy(): ContextStrategy | undefined {
   return typeof found?.withIsolationScope === "function" ? found : undefined;
 }
 
+export function hasSentry(): boolean {
+  return strategy() !== undefined;
+}
+
 /** Calls `callback` in a new scope, so that attempts share no user, tags or breadcrumbs. */
 export function withScope<T>({ kind, attempt }: Pick<Incident, "kind" | "attempt">, callback: () => T): T {
   const sentry = strategy();

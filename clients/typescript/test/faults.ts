@@ -5,7 +5,8 @@ import { pbkdf2, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { existsSync, writeFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { connect, createServer, type Socket } from "node:net";
+import { createRequire } from "node:module";
+import { createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 import { gunzip, gzipSync } from "node:zlib";
@@ -13,21 +14,20 @@ import { gunzip, gzipSync } from "node:zlib";
 import { App, context } from "taskd-worker";
 
 if (existsSync("broken")) throw new Error("a broken deployment");
+if (existsSync("invalid")) {
+  writeFileSync("invalid", "x", { flag: "a" });
+  throw new ReferenceError("x is not defined");
+}
 
 export const app = new App("faults", { captureLogs: true });
 
-/** A connection to a server that never responds. */
-let connection: Socket;
-
 app.onStartup(async () => {
   const exclusive = process.env.FAULTS_EXCLUSIVE;
-  const address = `\0${process.cwd()}${exclusive ? "" : process.pid}`;
-  const server = createServer().listen(address);
-  await once(server, "listening").catch((error: unknown) => {
-    throw exclusive === "lock" ? new Error("the database is locked") : error;
+  if (!exclusive) return;
+  await once(createServer().listen(`\0${process.cwd()}`), "listening").catch(async (error: unknown) => {
+    if (exclusive === "semaphore") await opened("never");
+    throw exclusive === "address" ? error : new Error(`the ${exclusive} is in use`);
   });
-  connection = connect(address);
-  await once(server, "connection");
 });
 app.onShutdown(async () => {
   await sleep(10);
@@ -76,6 +76,7 @@ doomed.onFailure(({ id, state, args }) => console.log(`callback ${id} ${state} $
 export const block = app.task("block", async (gate: string, after: string = ".") => {
   await opened(after);
   console.log(`blocking ${gate}`);
+  writeFileSync("blocking", "");
   if (gate === "native") blockNatively(gate);
   blockUntil(gate);
   return process.pid;
@@ -89,34 +90,36 @@ export const blockLater = app.task("blockLater", (after: string) => {
   });
 });
 
-let wake: (() => void) | undefined;
-
-/** Leaves code behind that would terminate the process during a later task. */
-export const litter = app.task("litter", { onLost: "fail" }, async (how: string) => {
-  wake?.();
-  await sleep(50);
-  const exit = (): never => process.exit(1);
-  if (how === "promise") void new Promise<void>((resolve) => (wake = resolve)).then(exit);
-  if (how === "request") connection.once("data", exit).write("query");
-  if (how === "timer") setTimeout(exit, 600_000).unref();
-  if (how === "subprocess") spawn("sleep", ["600"], { stdio: "ignore" }).on("exit", exit).unref();
+/** Leaves a listener behind that would terminate the process during a later task. */
+export const litter = app.task("litter", { onLost: "fail" }, () => {
+  process.emit("SIGUSR2");
+  process.on("SIGUSR2", () => process.exit(1));
+  setTimeout(() => console.log(`lingered ${process.pid}`), 100);
   return process.pid;
 });
 
-/** Uses common APIs, and leaves only idle connections behind. */
-export const tidy = app.task("tidy", { onLost: "fail" }, async (url: string) => {
-  console.log(gzipSync(randomBytes(8)).length, (await readFile(new URL(import.meta.url))).length);
-  await new Promise((resolve) => gunzip("invalid", resolve));
-  await (await fetch(url, { method: "POST", body: "order", signal: context().signal })).text();
-  await app.handle(context().id).status();
-  return process.pid;
-});
-
-/** Settles as soon as it is stopped, without waiting for the work that it has started. */
-export const abandon = app.task("abandon", async (how: string) => {
-  const { pool, port } = await import("./preload.js");
-  if (how === "nothing") await pool.run(false);
-  if (how === "pool") void pool.run(true);
+/** Settles without waiting for the work that it has started. */
+export const abandon = app.task("abandon", async (how: string, finish: string = "stop") => {
+  // The retry reports whether the process of the first attempt is still running.
+  if (existsSync(context().id)) return existsSync(`/proc/${await readFile(context().id, "utf8")}`);
+  writeFileSync(context().id, String(process.pid));
+  const { cells, echo, pool, port } = await import("./preload.js");
+  if (how === "nothing") {
+    await Promise.all([pool.run(false), pool.run(false), readFile(new URL(import.meta.url))]);
+    await new Promise((resolve) => gunzip(gzipSync(randomBytes(8)).subarray(1), resolve));
+    await once(spawn("true"), "exit");
+    await app.handle(context().id).status();
+  }
+  if (how === "brief") spawn("sh", ["-c", "sleep 0.5; touch finished"]);
+  if (how === "subprocess") spawn("sleep", ["600"]);
+  if (how === "orphan") execFileSync("sh", ["-c", "sleep 600 &"], { stdio: "ignore" });
+  if (how === "thread") new Worker("setInterval(() => {}, 1000)", { eval: true, execArgv: [] });
+  if (how === "message" || how === "response") echo.postMessage(how === "response");
+  if (how === "response") await once(echo, "message");
+  if (how === "memory") Atomics.notify(cells, 0);
+  if (how === "addon") (createRequire(import.meta.url)(`${process.cwd()}/addon.node`) as () => void)();
+  if (how === "queued") void pool.run(false);
+  if (how === "pool" || how === "queued") void pool.run(true);
   if (how === "port") port.postMessage("work");
   if (how === "crypto") pbkdf2("secret", "salt", 2 ** 31 - 1, 64, "sha512", () => undefined);
   if (how === "file") {
@@ -124,7 +127,9 @@ export const abandon = app.task("abandon", async (how: string) => {
     void readFile("fifo");
   }
   console.log(`abandoning ${how} ${process.pid}`);
-  await once(context().signal, "abort");
+  if (finish === "throw") throw new Error("abandoned");
+  if (finish === "stop") await once(context().signal, "abort");
+  return null;
 });
 
 const leaked: Buffer[] = [];

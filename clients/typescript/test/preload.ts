@@ -16,3 +16,9 @@ const options = { eval: true, execArgv: [], workerData: port2, transferList: [po
 new Worker("setInterval(() => {}, 1000)", options).unref();
 export const port = port1.on("message", () => undefined);
 port.unref();
+
+export const cells = new Int32Array(new SharedArrayBuffer(4));
+const echoing =
+  "const port = require('worker_threads').parentPort; port.on('message', (ok) => ok && port.postMessage(ok))";
+export const echo = new Worker(echoing, { eval: true, execArgv: [], workerData: cells });
+echo.unref();

@@ -1,10 +1,8 @@
 // The isolation and the replacement of handler processes.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { execFileSync } from "node:child_process";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { after, afterEach, before, beforeEach, describe, it } from "node:test";
 
@@ -24,7 +22,6 @@ import {
   mail,
   offload,
   pid,
-  tidy,
 } from "./faults.js";
 import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
 
@@ -131,22 +128,56 @@ describe("handler processes", { timeout: 500_000 }, () => {
     assert.deepEqual(alone.output.match(/blocking|holding/g), ["blocking", "holding"]);
   });
 
-  it("never runs an at-most-once task among the leftovers of its predecessor", async () => {
+  it("runs each at-most-once task in a new process", async () => {
     start(["--concurrency", "1"]);
-    const pids = [await (await litter.using({ onLost: "requeue" }).submit("promise")).result(WAIT)];
-    for (const how of ["promise", "timer", "request", "subprocess", "none"])
-      pids.push(await (await litter.submit(how)).result(WAIT));
-    assert.equal(new Set(pids).size, 6);
+    const pids = [await (await litter.using({ onLost: "requeue" }).submit()).result(WAIT)];
+    pids.push(...(await app.results(await litter.submitMany([[], []]), WAIT)));
+    const locked = await (await litter.using({ lock: "litter" }).submit()).result(WAIT);
+    assert.ok(!existsSync(`/proc/${locked}`));
+    assert.equal(new Set([...pids, locked]).size, 4);
+    for (const each of pids) await worker.printed(new RegExp(`lingered ${each}`));
   });
 
-  it("reuses the process of an at-most-once task that left nothing running", async (t) => {
-    const server = createServer((_, response) => response.end("paid")).listen(0, "127.0.0.1");
-    t.after(() => server.close().closeAllConnections());
-    await once(server, "listening");
-    const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-    start(["--concurrency", "1"]);
-    const pids = await app.results(await tidy.submitMany([[address], [address], [address], [address]]), WAIT);
-    assert.ok(new Set(pids).size < pids.length, worker.output);
+  for (const [finish, lock, kept, replaced] of [
+    ["throw", undefined, ["nothing", "brief"], ["queued", "response", "memory", "addon", "file", "orphan"]],
+    ["return", "account", ["nothing", "brief", "response"], ["pool", "message", "thread", "subprocess"]],
+    ["return", undefined, ["pool", "subprocess"], []],
+  ] as [string, string | undefined, string[], string[]][]) {
+    it(`waits for leftovers only if they could overlap (${finish}, ${lock ? "lock" : "no lock"})`, async () => {
+      if (replaced.includes("addon"))
+        execFileSync("cc", [
+          "-shared",
+          "-fPIC",
+          "-o",
+          join(directory, "addon.node"),
+          pathOf("../test/addon.c"),
+        ]);
+      start(["--import", pathOf("preload.js")]);
+      for (const how of [...kept, ...replaced]) {
+        const stopGrace = kept.includes(how) ? "10m" : 200;
+        const handle = await abandon
+          .using({ lock, stopGrace, retries: 1, retryBackoff: 1 })
+          .submit(how, finish);
+        assert.equal(await handle.result(WAIT), finish === "throw" ? kept.includes(how) : null, how);
+        const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
+        assert.equal(existsSync(`/proc/${owner}`), kept.includes(how), how);
+        if (how === "brief") assert.ok(existsSync(join(directory, "finished")));
+        if (replaced.includes(how)) await worker.printed(new RegExp(`shut down ${owner}`));
+      }
+    });
+  }
+
+  it("lets the neighbor of an attempt with leftovers finish", async () => {
+    start();
+    const neighbor = await hold.submit("a");
+    await worker.printed(/holding a/);
+    const held = await abandon.using({ lock: "account", stopGrace: 100 }).submit("subprocess", "return");
+    const owner = Number((await worker.printed(/replacing handler process (\d+)/))[1]);
+    assert.notEqual(await currentPid(), owner);
+    assert.equal((await held.status()).state, "running");
+    open("a");
+    assert.equal(await held.result(WAIT), null);
+    assert.equal((await neighbor.result(WAIT)).pid, owner);
   });
 
   it("ends a stopped attempt only after its work in preloaded threads and in libuv's pool", async () => {
@@ -160,10 +191,10 @@ describe("handler processes", { timeout: 500_000 }, () => {
     }
   });
 
-  for (const resource of ["address", "lock"]) {
+  for (const resource of ["address", "device"]) {
     it(`isolates tasks even if the app holds an exclusive ${resource}`, async () => {
       start([], { FAULTS_EXCLUSIVE: resource });
-      const pids = [await currentPid(), await (await litter.submit("none")).result(WAIT), await currentPid()];
+      const pids = [await currentPid(), await (await litter.submit()).result(WAIT), await currentPid()];
       assert.equal(new Set(pids).size, 3);
     });
   }
@@ -217,7 +248,7 @@ describe("handler processes", { timeout: 500_000 }, () => {
   it("works with Sentry, pino and Piscina", async () => {
     worker = taskdWorker(["run", pathOf("libraries.js")], directory);
     const remote = new App("libraries");
-    const bill = remote.task("bill", { retries: 1 }, (user: string | null) => user);
+    const bill = remote.task("bill", { retries: 1, stopGrace: "10m" }, (user: string | null) => user);
     const handles = await bill.submitMany([["ada"], ["bob"], [null]]);
     await assert.rejects(remote.results(handles, WAIT), { state: "dead" });
     assert.deepEqual((await taskd("task", "logs", `${handles[0]?.id}`)).match(/billing \w+/g), [

@@ -6,7 +6,10 @@ const RUNNING = 1;
 
 /** The watchdog's response to a probe. */
 export interface Snapshot {
-  /** The ticket of the attempt whose code ran last, which may have finished. It is 0 for other code. */
+  /**
+   * The ticket of the attempt whose code is running, which may have finished, or 0 if it is unknown. It is known until a handler
+   * first yields, during a synchronous command, and after `identify`. Following every callback would slow down promises.
+   */
   running: number;
   /** The ticket of the last attempt that can start. Only set by the probe that closed the process. */
   last?: number;

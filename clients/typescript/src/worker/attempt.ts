@@ -13,10 +13,14 @@ export interface Attempt {
   stop?: StopReason;
   /** Set if the event loop was blocked when a time limit expired. `stack` is missing while native code blocks it. */
   blocked?: { by: "itself" | "other" | "unknown"; stack?: string };
+  /** The final outcome of an attempt that only waits for the work that its handler left behind. */
+  held?: Outcome;
+  /** True if a held attempt waits for the termination of its process. */
+  awaitsExit?: boolean;
   /** The end of the grace period, according to `performance.now`. */
   killAt?: number;
   /** Functions that cancel the attempt's timers. */
-  timers: { run?: () => void; progress?: () => void; probe?: () => void; kill?: () => void };
+  timers: Partial<Record<"run" | "progress" | "probe" | "kill" | "hold", () => void>>;
 }
 
 export function isTimeout(outcome: Outcome["outcome"]): boolean {
@@ -25,6 +29,12 @@ export function isTimeout(outcome: Outcome["outcome"]): boolean {
 
 export function isFailure({ outcome, snoozed }: Outcome): boolean {
   return (outcome === "failed" && !snoozed) || outcome === "lost" || isTimeout(outcome);
+}
+
+/** Returns true if work that a handler left behind could overlap with a retry, or with the next holder of a lock. */
+export function mayOverlap(start: Start, { outcome, permanent, snoozed }: Outcome): boolean {
+  const isFinalFailure = outcome === "failed" && !snoozed && (permanent || start.retries_left === 0);
+  return outcome === "succeeded" || isFinalFailure ? start.locked === true : outcome !== "declined";
 }
 
 /** `natural` is the outcome of the handler, or the one that follows from the death of its process. */
@@ -46,7 +56,8 @@ export function endOf(attempt: Attempt, natural: Outcome): End {
   };
 }
 
-function outcomeOf({ startedMs, stop, blocked }: Attempt, natural: Outcome): Outcome {
+export function outcomeOf({ startedMs, stop, blocked, held }: Attempt, natural: Outcome): Outcome {
+  if (held) return held;
   if (startedMs === undefined) return { outcome: "declined" };
   if (!stop) return natural;
   // A handler that was told to stop may have returned early, so its result does not count.

@@ -1,5 +1,6 @@
 // The entry point of a handler process.
 
+import { AsyncResource } from "node:async_hooks";
 import { once } from "node:events";
 import { writeSync } from "node:fs";
 import { Socket } from "node:net";
@@ -8,22 +9,27 @@ import { Worker } from "node:worker_threads";
 
 import { describeError } from "../errors.js";
 import type { Controls } from "../execute.js";
-import { attemptKey, type Outcome, type Report, type Start, type StopReason } from "../protocol.js";
+import { attemptKey, type Outcome, type Report, type StopReason } from "../protocol.js";
 import type { Runtime } from "../runtime.js";
 import { captureError, captureIncident, flushSentry } from "../sentry.js";
 import { Activity } from "./activity.js";
+import { Addons } from "./addons.js";
+import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
-import { Leftovers } from "./leftovers.js";
 import { LoadError, loadApp } from "./load.js";
 import { type Command, type Event, FD, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
+import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
+import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup } from "./system.js";
 import { watchTerminal } from "./terminal.js";
 import { Threads } from "./threads.js";
-import { trackWork, Work } from "./work.js";
+import { currentWork, type Finish, followContext, type Work } from "./work.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
 const REPEAT_PROGRESS_MS = 20;
-const THREAD_CHECK_MS = 20;
+const THREAD_CHECK_MS = 5;
+/** The time that the timers and requests of an isolated attempt have to finish before its process exits. */
+const LINGER_MS = 1000;
 
 const ABORT_REASONS: Record<StopReason, [message: string, name: string]> = {
   cancelled: ["the task was canceled", "AbortError"],
@@ -37,6 +43,7 @@ const [, , target = "", devUrl, memoryLimit] = process.argv;
 const memoryBytesMax = Number(memoryLimit);
 /** Set by the end of the first attempt, so that a limit below the size of the app cannot prevent all work. */
 let checksMemory = false;
+let lingers = false;
 
 const attempts = new Map<string, Attempt>();
 
@@ -49,19 +56,23 @@ let isWriting = false;
 
 class Attempt implements Controls {
   readonly key: string;
-  readonly start: Start;
-  work: Work | undefined;
+  readonly start: Work;
+  readonly #olderThreads: string[] | undefined;
+  /** The context for abort listeners, which can start further work, such as deleting a file. */
+  #scope: AsyncResource | undefined;
   /** Created on first use, because it costs more than a quick handler does. */
   #controller: AbortController | undefined;
   #progress: Report | undefined;
   #progressAt = 0;
 
-  constructor(start: Start) {
+  constructor(start: Work, olderThreads: string[] | undefined) {
+    this.#olderThreads = olderThreads;
     this.key = attemptKey(start.attempt);
     this.start = start;
   }
 
   get signal(): AbortSignal {
+    this.#scope ??= new AsyncResource(OWN_RESOURCE);
     return (this.#controller ??= new AbortController()).signal;
   }
 
@@ -71,9 +82,10 @@ class Attempt implements Controls {
 
   abort(reason: StopReason): void {
     emit({ type: "aborted", key: this.key });
-    // Listeners can start further work, such as deleting a file.
-    if (this.work) enter(this.work);
-    (this.#controller ??= new AbortController()).abort(new DOMException(...ABORT_REASONS[reason]));
+    const controller = (this.#controller ??= new AbortController());
+    const abort = (): void => controller.abort(new DOMException(...ABORT_REASONS[reason]));
+    if (this.#scope) this.#scope.runInAsyncScope(abort);
+    else abort();
   }
 
   report(report: Report): void {
@@ -88,7 +100,50 @@ class Attempt implements Controls {
     emit({ type: "report", key: this.key, report });
   }
 
+  /** Ends the attempt as soon as nothing that its handler left behind can overlap with another one. */
+  settle(outcome: Outcome): void {
+    const { start, isAborted } = this;
+    if (!isAborted && !mayOverlap(start, outcome)) return this.end(outcome);
+    const finish = isAborted ? "stopped" : outcome.outcome === "succeeded" ? "returned" : "threw";
+    if (requestsOf(start)?.spawnedAt === undefined && !this.#usesThreads(finish)) return this.end(outcome);
+    emit({ type: "held", key: this.key, outcome });
+    void this.#awaitLeftovers(finish).then(() => this.end(outcome));
+  }
+
+  /** The supervisor terminates the process if this takes too long. */
+  async #awaitLeftovers(finish: Finish): Promise<void> {
+    do {
+      while (this.#usesThreads(finish)) await sleep(THREAD_CHECK_MS);
+      while (await this.#usesSubprocesses(finish)) await sleep(SUBPROCESS_CHECK_MS);
+    } while (this.#usesThreads(finish));
+  }
+
+  #usesThreads(finish: Finish): boolean {
+    const requests = requestsOf(this.start);
+    return (
+      Boolean(requests?.usesLibuv) ||
+      threads.mayRun(this.start, finish, Boolean(requests?.hasJobs)) ||
+      addons.mayRun(this.start, finish, Boolean(requests?.of("addon").length), this.#olderThreads)
+    );
+  }
+
+  async #usesSubprocesses(finish: Finish): Promise<boolean> {
+    const requests = requestsOf(this.start);
+    // After a stop, the supervisor waits for the whole process group.
+    if (requests?.spawnedAt === undefined || finish === "stopped") return false;
+    const list = (): number[] =>
+      requests
+        .of("subprocess")
+        .flatMap((each) => (finish === "threw" || each.hasRef?.() ? (each.pid ?? []) : []));
+    const children = list();
+    if (await hasSubprocesses(process.pid, requests.spawnedAt, children)) return true;
+    // The exit of one command may have started the next during the search.
+    return list().some((pid) => !children.includes(pid));
+  }
+
   end(outcome: Outcome): void {
+    releaseRequests(this.start);
+    lingers = this.start.isolate === true && !this.isAborted;
     attempts.delete(this.key);
     if (memoryBytesMax < Infinity) checkMemory();
     const line = lineOf({ type: "end", key: this.key, outcome });
@@ -132,17 +187,18 @@ function checkMemory(): void {
   if (bytes > memoryBytesMax) emit({ type: "retire", reason: `it uses ${Math.ceil(bytes / 2 ** 20)} MiB` });
 }
 
-function currentKey(runtime: Runtime): string | undefined {
-  const start = runtime.current?.();
+function currentKey(): string | undefined {
+  const start = currentWork();
   return start && attemptKey(start.attempt);
 }
 
 /** Runs on top of the stack of the code that blocks the event loop. */
-function onProbe(runtime: Runtime): void {
+function onProbe(): void {
+  activity.running = currentWork()?.ticket ?? activity.running;
   if (isWriting) return;
   // The first lines are the message, this function and the watchdog's expression.
   const stack = String(new Error().stack).split("\n").slice(3).join("\n");
-  emit({ type: "blocked", key: currentKey(runtime), stack });
+  emit({ type: "blocked", key: currentKey(), stack });
 }
 
 function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
@@ -150,33 +206,20 @@ function run(runtime: Runtime, attempt: Attempt, isLast: boolean): void {
   const ticket = attempt.isAborted ? undefined : activity.admit();
   if (ticket === undefined) return attempt.end({ outcome: "declined" });
   emit({ type: "started", key: attempt.key });
-  const work = (attempt.work = new Work(ticket));
-  const usesThreads = (): boolean => work.hasRequests || threads.mayRun(work);
-  const leftovers = attempt.start.isolate ? new Leftovers() : undefined;
-  const end = (outcome: Outcome): void => {
-    attempt.end(outcome);
-    if (!leftovers) return work.close();
-    leftovers.check(usesThreads, (leftover) => {
-      work.close();
-      if (leftover) emit({ type: "retire", reason: `${attempt.start.kind} left work behind (${leftover})` });
-      else emit({ type: "clean" });
-    });
-  };
-  enter(work);
-  void runtime.execute(attempt.start, attempt).then((outcome) => {
-    if (attempt.isAborted) void waitWhile(usesThreads).then(() => end(outcome));
-    else end(outcome);
-  });
+  activity.running = attempt.start.ticket = ticket;
+  void runtime.execute(attempt.start, attempt).then((outcome) => attempt.settle(outcome));
+  activity.running = 0;
 }
 
-/** The supervisor kills the process if this exceeds the grace period. */
-async function waitWhile(usesThreads: () => boolean): Promise<void> {
-  // The `worker` event of a thread that was just created is still pending.
-  await sleep(0);
-  while (usesThreads()) await sleep(THREAD_CHECK_MS);
+/** Waits until only the worker's own handles keep the process alive, for at most `LINGER_MS`. */
+async function linger(commands: Socket): Promise<void> {
+  commands.unref();
+  await Promise.race([once(process, "beforeExit"), sleep(LINGER_MS, undefined, { ref: false })]);
+  commands.ref();
 }
 
-async function exit(runtime: Runtime): Promise<void> {
+async function exit(runtime: Runtime, commands: Socket): Promise<void> {
+  if (lingers) await linger(commands);
   await runtime.shutDown?.().catch((error: unknown) => {
     console.error(error);
     captureError(error);
@@ -186,13 +229,16 @@ async function exit(runtime: Runtime): Promise<void> {
     .filter(({ writableLength }) => writableLength > 0)
     .map((stream) => new Promise((done) => stream.write("", done)));
   await Promise.allSettled([flushSentry(), ...written]);
+  // A regular exit would wait for the threads of held attempts.
+  if (attempts.size > 0) process.on("exit", die);
   process.exit(0);
 }
 
-function obey(runtime: Runtime, command: Command): void {
+function obey(runtime: Runtime, commands: Socket, command: Command): void {
   if (command.type === "start") {
+    const olderThreads = addons.snapshot();
     for (const start of command.starts) {
-      const attempt = new Attempt(start);
+      const attempt = new Attempt(start, olderThreads);
       attempts.set(attempt.key, attempt);
       // In its own callback, a quick handler ends before the next one can block the loop.
       setImmediate(run, runtime, attempt, start === command.starts.at(-1));
@@ -202,7 +248,7 @@ function obey(runtime: Runtime, command: Command): void {
   } else if (command.type === "incident") {
     captureIncident(command.incident);
   } else {
-    void exit(runtime);
+    void exit(runtime, commands);
   }
 }
 
@@ -220,7 +266,8 @@ const watchdog = new Worker(new URL("./watchdog.js", import.meta.url), {
 await once(watchdog, "message");
 watchdog.on("error", die);
 const threads = new Threads();
-const enter = trackWork(activity);
+const addons = new Addons();
+trackRequests(activity);
 
 try {
   const runtime = await loadApp(target);
@@ -230,20 +277,24 @@ try {
   if (description.kinds.length === 0) throw new LoadError("the app defines no tasks");
   if (description.captureLogs)
     captureOutput((text) => {
-      const key = currentKey(runtime);
+      const key = currentKey();
       // The supervisor keeps the output, so that it survives a crash.
       if (key && attempts.has(key)) emit({ type: "log", key, text });
     });
-  Object.defineProperty(globalThis, Symbol.for(PROBE), { value: onProbe.bind(undefined, runtime) });
+  Object.defineProperty(globalThis, Symbol.for(PROBE), { value: onProbe });
   process.on("uncaughtExceptionMonitor", emitCrash);
   process.on("exit", () => heldEnds && emit());
   const commands = new Socket({ fd: FD.commands, readable: true, writable: false });
   commands.on("error", die).on("close", die);
-  readMessages<Command>(commands, (command) => obey(runtime, command));
+  readMessages<Command>(commands, (command) => obey(runtime, commands, command));
   setInterval(() => {
     emit({ type: "heartbeat" });
     if (checksMemory) checkMemory();
-  }, HEARTBEAT_MS);
+    activity.running = 0;
+    disableUnusedHook();
+  }, HEARTBEAT_MS).unref();
+  watchdog.unref();
+  followContext(runtime);
   emit({ type: "ready", description });
 } catch (error) {
   emitCrash(error);

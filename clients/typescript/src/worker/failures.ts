@@ -13,23 +13,18 @@ const INCIDENTS_MAX = 100;
 export class Failures {
   /** The timeouts and crashes that have yet to be passed to a handler process, because only those have a Sentry client. */
   readonly incidents: Incident[] = [];
-  /** The tasks to isolate. The value is true if the task was interrupted even though it ran alone. */
-  readonly #suspects = new Map<string, boolean>();
+  /** The tasks to isolate. */
+  readonly #suspects = new Set<string>();
 
   /** Replaces `start.isolate` for a 0.3 node. */
   isSuspect({ attempt }: Start): boolean {
     return this.#suspects.has(attempt.task);
   }
 
-  /** Returns true if only a process that has never run a task can show whether this task is at fault. */
-  needsNewProcess({ attempt }: Start): boolean {
-    return this.#suspects.get(attempt.task) ?? false;
-  }
-
-  record(key: string, end: End, { kind, attempt, isolate = false }: Start): void {
+  record(key: string, end: End, { kind, attempt }: Start): void {
     const { outcome, error } = end;
     if (isLogged("debug")) log("debug", `${kind} ${key}: ${end.snoozed ? "snoozed" : outcome}`);
-    if (end.isolate && this.#suspects.set(attempt.task, isolate || outcome === "lost").size > SUSPECTS_MAX)
+    if (end.isolate && this.#suspects.add(attempt.task).size > SUSPECTS_MAX)
       this.#suspects.delete(this.#suspects.keys().next().value as string);
     if (!isFailure(end)) return;
     const details =

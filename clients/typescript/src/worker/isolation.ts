@@ -1,12 +1,11 @@
-// The attempts that wait for a process in which they run alone. They occupy slots, which bounds their number.
+// The attempts that wait for a new process in which they run alone. They occupy slots, which bounds their number.
 
 import { availableParallelism } from "node:os";
 
 import type { End, Outcome, Start } from "../protocol.js";
-import type { Failures } from "./failures.js";
 import type { Processes } from "./processes.js";
 
-/** Loading an app is CPU-bound, and short tasks can use the first processes in turn. */
+/** Loading an app is CPU-bound. */
 const STARTING_MAX = Math.max(availableParallelism(), 2);
 /** An attempt is declined after the first time if all processes are busy, and after the second if one is starting. */
 const BUSY_WAIT_MS = 2000;
@@ -15,14 +14,12 @@ const DECLINED_DELAY_MS = 1000;
 
 export class Isolation {
   readonly #processes: Processes;
-  readonly #failures: Failures;
   readonly #onEnd: (key: string, end: End) => void;
   /** Oldest first. */
   readonly #waiting = new Map<string, { start: Start; since: number }>();
 
-  constructor(processes: Processes, failures: Failures, onEnd: (key: string, end: End) => void) {
+  constructor(processes: Processes, onEnd: (key: string, end: End) => void) {
     this.#processes = processes;
-    this.#failures = failures;
     this.#onEnd = onEnd;
   }
 
@@ -54,7 +51,12 @@ export class Isolation {
     let count = Math.min(Math.min(this.size, STARTING_MAX) - starting, this.#processesMax - active.length);
     for (; count > 0 && processes.mayLaunch("isolated"); count--) processes.launch("isolated");
     const isSerial = processes.extrasMax === 0;
-    if (isSerial) processes.active("shared")[0]?.retire();
+    const isRoomExpected = processes.members.some(
+      ({ process, role }) => process.isRetired || role === "isolated",
+    );
+    // The room must not appear during a backoff, or a shared process would take it.
+    if (isSerial && !isRoomExpected && !processes.isBackingOff("isolated"))
+      processes.active("shared")[0]?.retire();
 
     const isFailing = processes.isFailing("isolated");
     let expected = isSerial || (this.#isProcessExpected && !isFailing) ? this.#processesMax : 0;
@@ -62,6 +64,10 @@ export class Isolation {
       ? "the task must run alone, but the worker cannot start a process for it: see the worker's log"
       : "the task must run alone, and the worker has no process available";
     for (const [key, { since }] of this.#waiting) {
+      if (processes.isUnloadable) {
+        this.decline(key, { outcome: "failed", error: { message } });
+        continue;
+      }
       const waitedMs = performance.now() - since;
       if (waitedMs <= BUSY_WAIT_MS) break;
       if (expected-- <= 0 || waitedMs > START_WAIT_MS)
@@ -80,23 +86,13 @@ export class Isolation {
     );
   }
 
-  /** A process is reused only for the same kind, because a task can also damage state that is not tracked, such as native memory. */
   #assign(): void {
-    let idle = this.#processes.active("isolated").filter(({ load, capacity }) => load === 0 && capacity > 0);
+    const idle = this.#processes.active("isolated").filter(({ capacity }) => capacity > 0);
     for (const [key, { start }] of this.#waiting) {
-      if (idle.length === 0) return;
-      const used = this.#failures.needsNewProcess(start)
-        ? undefined
-        : idle.find(({ lastKind }) => lastKind === start.kind);
-      const process = used ?? idle.find(({ lastKind }) => lastKind === undefined);
-      if (process) {
-        this.#waiting.delete(key);
-        process.start(key, start);
-        idle = idle.filter((other) => other !== process);
-      } else if (this.#processes.isFull && !this.#isProcessExpected) {
-        // Later attempts must not keep all processes occupied.
-        idle.shift()?.retire();
-      }
+      const process = idle.pop();
+      if (!process) return;
+      this.#waiting.delete(key);
+      process.start(key, start);
     }
   }
 }

@@ -38,11 +38,12 @@ export type Event =
   | { type: "retire"; reason: string }
   | { type: "blocked"; key: string | undefined; stack: string }
   | { type: "heartbeat" }
-  | { type: "clean" }
   | { type: "aborted"; key: string }
   | { type: "log"; key: string; text: string }
   | { type: "started"; key: string }
   | { type: "report"; key: string; report: Report }
+  /** The handler has finished, but its `end` must wait for work that it left behind. */
+  | { type: "held"; key: string; outcome: Outcome }
   | { type: "end"; key: string; outcome: Outcome };
 
 export function readMessages<T>(stream: Readable, receive: (message: T) => void): void {

@@ -1,6 +1,6 @@
 // Distributes attempts among the handler processes.
 //
-// Shared processes run attempts concurrently. Isolated processes are started on demand, and run one attempt at a time. A retired
+// Shared processes run attempts concurrently. Isolated processes are started on demand, and run a single attempt. A retired
 // process of either role finishes its attempts and exits. All of them together have `processes * concurrency` slots.
 
 import type { End, Report, Start, StopReason } from "../protocol.js";
@@ -43,9 +43,7 @@ export class Pool {
       },
       change: () => this.#reconcile(),
     });
-    this.#isolation = new Isolation(this.#processes, this.#failures, (key, end) =>
-      this.listener?.end(key, end),
-    );
+    this.#isolation = new Isolation(this.#processes, (key, end) => this.listener?.end(key, end));
   }
 
   /** Starts the processes. Rejects if one of them cannot load the app. */
@@ -88,17 +86,15 @@ export class Pool {
   run(key: string, start: Start): boolean {
     const { concurrency } = this.#options;
     if (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)) start.isolate ??= true;
-    let best: HandlerProcess | undefined;
-    for (const { process, role } of this.#processes.members) {
-      if (role !== "shared" || (start.isolate && !process.isClean)) continue;
-      if (process.capacity > 0 && process.load < (best?.load ?? concurrency)) best = process;
-    }
-    // With a concurrency of 1, every attempt already runs alone.
-    if (start.isolate && (concurrency > 1 || !best || this.#failures.needsNewProcess(start))) {
+    if (start.isolate) {
       this.#isolation.add(key, start);
       this.#reconcile();
       return true;
     }
+    let best: HandlerProcess | undefined;
+    for (const { process, role } of this.#processes.members)
+      if (role === "shared" && process.capacity > 0 && process.load < (best?.load ?? concurrency))
+        best = process;
     best?.start(key, start);
     if (best?.isRetired) this.#reconcile();
     return best !== undefined;

@@ -17,7 +17,7 @@ import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
 import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
-import { type Attempt, endOf, isTimeout } from "./attempt.js";
+import { type Attempt, endOf, isTimeout, mayOverlap, outcomeOf } from "./attempt.js";
 import { log } from "./log.js";
 import {
   type Command,
@@ -27,15 +27,18 @@ import {
   readMessages,
   type WatchdogCommand,
 } from "./messages.js";
-import { hasSubprocesses } from "./subprocesses.js";
+import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup, leaseClockMs } from "./system.js";
 
-const SUBPROCESS_CHECK_MS = 100;
 /** An event loop that has not processed an abort after this time counts as blocked. */
 const BLOCKED_MS = 250;
 /** The numbers of missed heartbeats after which a process loses its waiting attempts, and its running ones. */
 const MISSED_TO_CLOSE = 5;
 const MISSED_TO_KILL = 30;
+/** The delay of a kill that may interrupt a task that must not be repeated, or one that delays no other task. */
+const UNCERTAIN_KILL_MS = 300_000;
+/** The time that other attempts have to finish while a held attempt waits for the termination of their process. */
+const DRAIN_MS = 300_000;
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -43,6 +46,8 @@ export interface ProcessOptions {
   /** Options for Node.js, such as loaders. */
   execArgv: string[];
   killGraceMs: number;
+  /** Also the time that the shutdown hooks of a retired process have. */
+  shutdownTimeoutMs: number;
   /** The limits at which a process is replaced. */
   tasksMax: number;
   memoryBytesMax: number;
@@ -74,6 +79,7 @@ export class HandlerProcess {
   readonly #child: ChildProcess;
   readonly #listener: ProcessListener;
   readonly #killGraceMs: number;
+  readonly #shutdownTimeoutMs: number;
   readonly #attempts = new Map<string, Attempt>();
   #state: "starting" | "ready" | "ending" = "starting";
   /** A time on the lease clock. Older subprocesses, such as the compiler of tsx, were not started by an attempt. */
@@ -83,17 +89,12 @@ export class HandlerProcess {
   /** The number of attempts that were ever assigned, and of those that started. */
   #assigned = 0;
   #started = 0;
-  /** The number of attempts that are known to have left nothing running. */
-  #clean = 0;
-  /** True from the start of an isolated attempt until the process has found no leftovers. */
-  #isReserved = false;
   /** Counted instead of timed, so that a suspension of the whole worker does not look like a blocked loop. */
   #missedHeartbeats = 0;
   /** Set once the watchdog has closed the process. */
   #lastTicket: number | undefined;
   #isBlocked = false;
   #isRetired = false;
-  #lastKind: string | undefined;
   /** The attempts that have yet to be sent. Those of one response share a command. */
   #unsent: Start[] = [];
   /** Set when the supervisor ends the process: the outcome of attempts that have no other reason to stop. */
@@ -101,11 +102,20 @@ export class HandlerProcess {
   #crash: { message: string; details: string } | undefined;
 
   constructor(
-    { target, execArgv, killGraceMs, tasksMax, memoryBytesMax, devUrl = "" }: ProcessOptions,
+    {
+      target,
+      execArgv,
+      killGraceMs,
+      shutdownTimeoutMs,
+      tasksMax,
+      memoryBytesMax,
+      devUrl = "",
+    }: ProcessOptions,
     listener: ProcessListener,
   ) {
     this.#listener = listener;
     this.#killGraceMs = killGraceMs;
+    this.#shutdownTimeoutMs = shutdownTimeoutMs;
     this.#tasksMax = tasksMax;
     const script = fileURLToPath(new URL("./child.js", import.meta.url));
     // `detached` creates a process group, which lets one signal reach the subprocesses of handlers.
@@ -146,19 +156,13 @@ export class HandlerProcess {
     return this.#isRetired;
   }
 
-  /** True if no earlier attempt can have left anything running. */
-  get isClean(): boolean {
-    return this.#clean === this.#started;
-  }
-
-  /** The kind of the latest attempt, if there was one. */
-  get lastKind(): string | undefined {
-    return this.#lastKind;
+  get isUnused(): boolean {
+    return this.#assigned === 0;
   }
 
   /** The number of further attempts that the process accepts. It is 0 while one is being stopped, which may require a kill. */
   get capacity(): number {
-    return this.#state === "ready" && this.#stopping === 0 && !this.#isRetired && !this.#isReserved
+    return this.#state === "ready" && this.#stopping === 0 && !this.#isRetired
       ? this.#tasksMax - this.#assigned
       : 0;
   }
@@ -174,7 +178,6 @@ export class HandlerProcess {
 
   start(key: string, start: Start): void {
     this.#attempts.set(key, { start, timers: {} });
-    this.#lastKind = start.kind;
     if (++this.#assigned >= this.#tasksMax) this.retire();
     // The next request is written first, so that the leader processes it while these attempts run.
     if (this.#unsent.push(start) === 1) setImmediate(() => this.#sendStarts());
@@ -183,7 +186,7 @@ export class HandlerProcess {
   /** Aborts the attempt's signal, and kills the process if the attempt has not ended after the grace period. */
   stop(key: string, reason: StopReason): void {
     const attempt = this.#attempts.get(key);
-    if (!attempt || this.#state === "ending") return;
+    if (!attempt || (this.#state === "ending" && !attempt.held)) return;
     if (!attempt.stop) {
       attempt.stop = reason;
       this.#stopping++;
@@ -227,11 +230,11 @@ export class HandlerProcess {
     if (this.#child.pid) killGroup(this.#child.pid);
   }
 
-  /** Lets an idle process run its shutdown hooks, and kills it after `timeoutMs`. A later call can shorten that time. */
+  /** Lets a process without running handlers run its shutdown hooks, and kills it after `timeoutMs`. A later call can shorten that time. */
   async exit(timeoutMs: number): Promise<void> {
-    if (this.isStarting || this.load > 0) this.kill({ outcome: "released" });
+    if (this.isStarting || !this.#onlyAwaitsExit()) this.kill({ outcome: "released" });
     if (this.#state === "ready") {
-      this.setDeadline(null);
+      if (this.load === 0) this.setDeadline(null);
       this.#state = "ending";
       this.#killed = { outcome: "released" };
       this.#send({ type: "exit" });
@@ -246,24 +249,24 @@ export class HandlerProcess {
 
   /** Sets the time on the lease clock at which the process kills itself. */
   setDeadline(deadline: number | null): void {
-    if (this.#state !== "ending") this.#sendToWatchdog(deadline);
+    if (this.#state !== "ending" || this.load > 0) this.#sendToWatchdog(deadline);
   }
 
   /** Finds out whether the attempt exceeded its time limit because another task blocks the event loop. */
   #probe(attempt: Attempt): void {
     this.#isBlocked = true;
     if (!attempt.stop || !isTimeout(attempt.stop)) return;
-    attempt.blocked = { by: this.#running() > 1 ? "unknown" : "itself" };
+    attempt.blocked = { by: this.#started > 1 ? "unknown" : "itself" };
     this.#sendToWatchdog("identify");
   }
 
   #checkStall(): void {
     if (this.#state !== "ready" || ++this.#missedHeartbeats <= MISSED_TO_CLOSE) return;
-    if (this.load > this.#running() || (this.#isReserved && this.load === 0)) {
+    if (this.load > this.#running()) {
       this.#replace("its event loop is blocked");
       this.#sendToWatchdog("close");
-    } else if (this.#missedHeartbeats > MISSED_TO_KILL) {
-      this.#sendToWatchdog("sample");
+    } else if (this.#missedHeartbeats >= MISSED_TO_KILL) {
+      this.#sendToWatchdog(this.#missedHeartbeats === MISSED_TO_KILL ? "identify" : "sample");
     }
   }
 
@@ -287,10 +290,17 @@ export class HandlerProcess {
     if (this.#started === 1 || this.#stopping > 0) return;
     const running = [...this.#attempts.values()].filter(({ ticket }) => ticket !== undefined);
     if (running.every(({ ticket }) => ticket === blocker)) return;
-    // Only `false` shows that the task may run again. A 0.3 node omits the field.
-    if (running.some(({ start }) => start.isolate !== false)) return;
+    // Only `false` shows that a task may run again. A 0.3 node omits the field.
+    const isUncertain =
+      running.some(({ start }) => start.isolate !== false) || (blocker === 0 && running.length === 1);
+    if (isUncertain && this.#missedHeartbeats * HEARTBEAT_MS <= UNCERTAIN_KILL_MS) return;
     const kind = running.find(({ ticket }) => ticket === blocker)?.start.kind;
-    const cause = `${kind ? `a task of the kind ${kind}` : "background code"} blocked the event loop`;
+    this.#evict(`${kind ? `a task of the kind ${kind}` : "unidentified code"} blocked the event loop`);
+  }
+
+  /** Kills the process. Its running tasks are repeated in isolation, without using up a retry. */
+  #evict(cause: string): void {
+    if (this.#state !== "ready") return;
     const message = `the handler process was killed because ${cause}`;
     this.kill({ outcome: "released", isolate: true, error: { message } });
     log("warning", `killed handler process ${this.#child.pid}: ${cause}`);
@@ -340,11 +350,6 @@ export class HandlerProcess {
       return;
     }
     if (event.type === "retire") return this.#replace(event.reason);
-    if (event.type === "clean") {
-      this.#clean++;
-      this.#isReserved = false;
-      return this.#listener.change();
-    }
     // A series of synchronous handlers delays the heartbeat, but makes progress.
     if (event.type === "heartbeat" || event.type === "started" || event.type === "end")
       this.#missedHeartbeats = 0;
@@ -371,25 +376,29 @@ export class HandlerProcess {
       if (attempt.blocked?.stack === undefined) attempt.blocked = undefined;
       return;
     }
+    if (event.type === "held") {
+      // A stopped attempt has its own kill deadline.
+      if (!attempt.stop) this.#awaitLeftovers(attempt, event.outcome);
+      return;
+    }
     if (event.type === "end") {
       attempt.timers.probe?.();
       if (attempt.stop && attempt.startedMs !== undefined)
         void this.#endAfterSubprocesses(key, attempt, event.outcome);
-      else this.#end(key, attempt, event.outcome);
+      else this.#finish(key, attempt, event.outcome);
       return;
     }
     const { run_timeout_ms: runMs, progress_timeout_ms: progressMs } = attempt.start;
     if (event.type === "started") {
       attempt.startedMs = Date.now();
       attempt.ticket = ticketOf(++this.#started);
-      if (attempt.start.isolate) this.#isReserved = true;
       if (runMs !== undefined) attempt.timers.run = startTimer(runMs, () => this.stop(key, "timed_out"));
     } else {
       attempt.checkpoint = event.report.checkpoint ?? attempt.checkpoint;
       this.#listener.report(key, event.report);
     }
     attempt.timers.progress?.();
-    if (progressMs !== undefined)
+    if (progressMs !== undefined && !attempt.held)
       attempt.timers.progress = startTimer(progressMs, () => this.stop(key, "no_progress"));
   }
 
@@ -401,7 +410,47 @@ export class HandlerProcess {
     const isHeld = (): boolean => this.#state === "ready";
     while (isHeld() && (await hasSubprocesses(this.#child.pid as number, this.#readyAt)))
       await sleep(SUBPROCESS_CHECK_MS);
-    if (isHeld()) this.#end(key, attempt, outcome);
+    if (isHeld()) this.#finish(key, attempt, outcome);
+  }
+
+  /** Ends an attempt that has no known leftovers. If its process exits anyway, waiting for that also covers unknown ones. */
+  #finish(key: string, attempt: Attempt, outcome: Outcome): void {
+    // A process that is already exiting keeps its attempts, and so the lease, until it is gone.
+    if (attempt.awaitsExit && this.#state === "ending") return;
+    if (this.#tasksMax > 1 || !mayOverlap(attempt.start, outcomeOf(attempt, outcome)))
+      return this.#end(key, attempt, outcome);
+    this.#hold(attempt, outcome);
+    attempt.awaitsExit = true;
+    this.#exitIfDrained();
+  }
+
+  #hold(attempt: Attempt, outcome: Outcome): void {
+    attempt.held = outcomeOf(attempt, outcome);
+    attempt.timers.run?.();
+    attempt.timers.progress?.();
+  }
+
+  /** Gives leftovers the grace period to finish, and then terminates the process after its other attempts. */
+  #awaitLeftovers(attempt: Attempt, outcome: Outcome): void {
+    const { start, timers } = attempt;
+    this.#hold(attempt, outcome);
+    timers.hold = startTimer(start.stop_grace_ms ?? this.#killGraceMs, () => {
+      const cause = `a task of the kind ${start.kind} left work in a thread or a subprocess`;
+      timers.hold = startTimer(DRAIN_MS, () => this.#evict(cause));
+      attempt.awaitsExit = true;
+      this.#replace(`${cause}; await it, or start permanent helpers in onStartup`);
+      this.#exitIfDrained();
+    });
+  }
+
+  #onlyAwaitsExit(): boolean {
+    for (const { awaitsExit } of this.#attempts.values()) if (!awaitsExit) return false;
+    return true;
+  }
+
+  #exitIfDrained(): void {
+    if (this.#state === "ready" && this.load > 0 && this.#onlyAwaitsExit())
+      void this.exit(this.#shutdownTimeoutMs + this.#killGraceMs);
   }
 
   #end(key: string, attempt: Attempt, outcome: Outcome): void {
@@ -411,8 +460,10 @@ export class HandlerProcess {
     timers.progress?.();
     timers.probe?.();
     timers.kill?.();
+    timers.hold?.();
     if (stop) this.#stopping--;
     this.#listener.end(key, endOf(attempt, outcome), start);
+    if (this.#isRetired) this.#exitIfDrained();
   }
 
   #close(code: number | null, signal: string | null): void {

@@ -9,17 +9,25 @@ const RESTART_FIRST_MS = 100;
 const RESTART_MS_MAX = 5000;
 /** Bounds the memory of isolated and retired processes if the concurrency is high. */
 const EXTRA_PROCESSES_MAX = 16;
-/** An isolated process exits after this time without work. */
+/** An isolated process whose attempt was declined or canceled waits this long for another one. */
 const IDLE_MS = 30_000;
-/** A lock can also be held briefly, so an error about one must recur to show that the app cannot run twice. */
+/** A copy of the app counts as stuck if it loads for this time plus a multiple of the time that the last one needed. */
+const LOAD_SLACK_MS = 30_000;
+const LOAD_FACTOR = 4;
+/** An error can be temporary, so it must recur to suggest that the app cannot run twice. */
+const LOAD_RETRIES = 2;
+/** Isolated attempts fail instead of waiting once their processes have failed to start for this time. */
+const UNLOADABLE_MS = 300_000;
+/** A longer pause between two failures starts a new series, because the app may have been fixed. */
+const FAILURE_GAP_MS = 120_000;
+/** The time for which processes take turns before an extra one is tried again. */
+const SERIAL_MS = 300_000;
 const LOCK_ERROR = /(\b|_)E?LOCK(ED|FILE)?\b/i;
-const LOCK_RETRIES = 2;
+const CODE_ERROR = /SyntaxError|ReferenceError|Cannot find (module|package)|does not exist|exports no App/;
 
 export interface PoolOptions extends ProcessOptions {
   processes: number;
   concurrency: number;
-  /** Also the time that the shutdown hooks of a retired process have. */
-  shutdownTimeoutMs: number;
 }
 
 type Role = "shared" | "isolated";
@@ -29,6 +37,7 @@ interface Member {
   role: Role;
   usedAt: number;
   isExiting: boolean;
+  isStuck?: boolean;
 }
 
 type Listener = Pick<ProcessListener, "report" | "end" | "change">;
@@ -41,7 +50,11 @@ export class Processes {
   #members: Member[] = [];
   /** For each role, the number of processes that failed in a row, and the earliest time of the next start. */
   readonly #restarts = { shared: { failures: 0, at: 0 }, isolated: { failures: 0, at: 0 } };
-  #extrasMax: number;
+  readonly #extrasMax: number;
+  #serialUntil = 0;
+  #loadMs = 0;
+  /** The times of the first and the latest failure in a series of isolated processes. */
+  readonly #unloadable = { from: 0, to: 0 };
   /** The processes that keep working until a new one has loaded the app. */
   #reload: { outdated: Set<HandlerProcess>; onLoaded(description: Description): void } | undefined;
 
@@ -55,21 +68,31 @@ export class Processes {
     return this.#members;
   }
 
-  /** The limit on processes beyond `--processes`. It is 0 if the app has proved unable to run twice. */
+  /** The limit on processes beyond `--processes`. It is 0 while the app seems unable to run twice. */
   get extrasMax(): number {
-    return this.#extrasMax;
+    return performance.now() < this.#serialUntil ? 0 : this.#extrasMax;
   }
 
   get isFull(): boolean {
-    return this.#members.length >= this.#options.processes + this.#extrasMax;
+    return this.#members.length >= this.#options.processes + this.extrasMax;
   }
 
   isFailing(role: Role): boolean {
     return this.#restarts[role].failures > 0;
   }
 
+  /** True if isolated processes have failed to start for so long that waiting for one is pointless. */
+  get isUnloadable(): boolean {
+    const { from, to } = this.#unloadable;
+    return this.isFailing("isolated") && to - from > UNLOADABLE_MS && this.isBackingOff("isolated");
+  }
+
+  isBackingOff(role: Role): boolean {
+    return performance.now() < this.#restarts[role].at;
+  }
+
   mayLaunch(role: Role): boolean {
-    return !this.isFull && performance.now() >= this.#restarts[role].at;
+    return !this.isFull && !this.isBackingOff(role);
   }
 
   /** Returns the processes of a role that are not retired. */
@@ -91,7 +114,7 @@ export class Processes {
     for (; missing > 0 && this.mayLaunch("shared"); missing--) this.launch("shared");
     // Outdated processes can themselves occupy the room that their successors need.
     if (missing === processes && this.isFull) {
-      const needed = this.#extrasMax === 0 ? 0 : processes;
+      const needed = this.extrasMax === 0 ? 0 : processes;
       for (const process of [...this.active("shared").slice(needed), ...this.active("isolated")])
         if (outdated?.has(process)) process.retire();
     }
@@ -113,9 +136,19 @@ export class Processes {
   /** `first` is set for the initial processes. */
   launch(role: Role, first?: { resolve(description: Description): void; reject(error: Error): void }): void {
     let isLoaded = false;
-    const process = new HandlerProcess(this.#options, {
+    const launchedAt = performance.now();
+    // A second copy of the app can wait forever for a resource of the first.
+    const onStuck = (): void => {
+      member.isStuck = role === "isolated" && this.#members.length > this.#options.processes;
+      if (member.isStuck) process.kill({ outcome: "released" });
+    };
+    const loadTimer = setTimeout(onStuck, LOAD_SLACK_MS + LOAD_FACTOR * this.#loadMs);
+    const options = role === "isolated" ? { ...this.#options, tasksMax: 1 } : this.#options;
+    const process = new HandlerProcess(options, {
       ready: (description) => {
         isLoaded = true;
+        clearTimeout(loadTimer);
+        this.#loadMs = performance.now() - launchedAt;
         first?.resolve(description);
         if (role === "shared" && this.#reload && !this.#reload.outdated.has(process)) {
           for (const old of this.#reload.outdated) old.retire();
@@ -127,21 +160,20 @@ export class Processes {
       report: this.#listener.report,
       end: (key, end, start) => {
         const hasSettled = end.outcome === "succeeded" || end.outcome === "failed";
-        if (hasSettled) this.#restarts[role].failures = 0;
-        // A stopped handler is likely to have left work behind.
-        else if (role === "isolated") process.retire();
+        if (hasSettled || role === "isolated") this.#restarts[role].failures = 0;
         this.#listener.end(key, end, start);
-        if (role === "isolated" || process.isRetired || !hasSettled) this.#listener.change();
+        if (process.isRetired || !hasSettled) this.#listener.change();
       },
       change: this.#listener.change,
       exit: ({ intended, reason, details }) => {
+        clearTimeout(loadTimer);
         this.#members = this.#members.filter((other) => other !== member);
         // The stack trace starts with the reason.
         const problem = isLoaded
           ? `a handler process died: ${reason}`
-          : `cannot load ${this.#options.target}: ${details || reason}`;
+          : `cannot load ${this.#options.target}: ${member.isStuck ? "it did not start in time" : details || reason}`;
         if (first && !isLoaded) return first.reject(new Error(problem));
-        if (!intended) this.#onFailure(member, problem, isLoaded);
+        if (!intended || member.isStuck) this.#onFailure(member, problem, isLoaded);
         this.#listener.change();
       },
     });
@@ -150,23 +182,36 @@ export class Processes {
     this.#members.push(member);
   }
 
-  #onFailure({ process, role }: Member, problem: string, isLoaded: boolean): void {
+  /** Returns true if a process that failed to start may succeed in the place of a running one. */
+  #needsRoom({ role, isStuck }: Member, problem: string): boolean {
+    if (problem.includes("EADDRINUSE")) return true;
+    if (!isStuck && this.#restarts[role].failures < LOAD_RETRIES) return false;
+    const loaded = this.#members.filter(({ process }) => !process.isStarting);
+    // An existing extra process makes room when it exits.
+    if (loaded.length !== this.#options.processes) return false;
+    // A working process must not be given up for a broken deployment.
+    return LOCK_ERROR.test(problem) || (role === "isolated" && !this.#reload && !CODE_ERROR.test(problem));
+  }
+
+  #onFailure(member: Member, problem: string, isLoaded: boolean): void {
     log("error", problem);
-    const isUnused = process.lastKind === undefined;
-    const isExclusive =
-      problem.includes("EADDRINUSE") ||
-      (LOCK_ERROR.test(problem) &&
-        this.#restarts[role].failures >= LOCK_RETRIES &&
-        this.#members.some((other) => !other.process.isStarting));
-    if (isUnused && isExclusive && this.#options.processes === 1 && this.#extrasMax > 0) {
-      log("warning", "the app holds a fixed port or a lock, so its processes will run one after another");
-      this.#extrasMax = 0;
+    const { role } = member;
+    const { isUnused } = member.process;
+    if (isUnused && this.extrasMax > 0 && this.#needsRoom(member, problem)) {
+      log("warning", "another copy of the app cannot start, so its processes will take turns");
+      this.#serialUntil = performance.now() + SERIAL_MS;
       return;
     }
     if (!isLoaded && role === "shared" && this.#reload)
       log("warning", "the reload will be retried; the old processes keep running");
     // A task that crashes its own process must not delay the other isolated tasks.
     if (role === "isolated" && !isUnused) return;
+    if (role === "isolated") {
+      const now = performance.now();
+      const gapMs = FAILURE_GAP_MS + LOAD_FACTOR * this.#loadMs;
+      if (!this.isFailing(role) || now - this.#unloadable.to > gapMs) this.#unloadable.from = now;
+      this.#unloadable.to = now;
+    }
     const restart = this.#restarts[role];
     restart.at = performance.now() + backoffMs(++restart.failures, RESTART_FIRST_MS, RESTART_MS_MAX);
   }

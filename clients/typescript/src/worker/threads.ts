@@ -1,72 +1,139 @@
 // Finds the worker threads that may still be working for an attempt.
 //
-// The work of a thread cannot be observed, and a pool can dispatch it from any context. However, a pool must keep the process alive
-// while it has work, by referencing a thread or a port. Idle pools, loaders and log transports do not. Threads that a preloaded
-// module has created are found through their ports, or when they are used.
+// The work of a thread cannot be observed, but its handover can: the creation of the thread, a message, or a signal in shared memory.
+// Threads that a preloaded module has created are found when they are used.
 
+import { subscribe } from "node:diagnostics_channel";
 import { MessagePort, Worker } from "node:worker_threads";
 
-import { currentWork, type Work } from "./work.js";
+import { currentWork, type Finish, isFollowing, observe, type Work, wrap } from "./work.js";
+
+/** The method that delivers a message to the listeners of a port. Adding a listener instead would keep the port referenced. */
+const DISPATCH = Symbol.for("nodejs.internal.kHybridDispatch");
+/** pino only passes log records through shared memory, and these pools only announce their messages. */
+const HARMLESS_SIGNAL = /thread-?stream|piscina|tinypool/i;
+
+/** The traffic of a thread or a port. */
+class Channel {
+  creator: Work | undefined;
+  sent = 0;
+  responses = 0;
+  /** The number of each attempt's last message. */
+  readonly users = new WeakMap<Work, number>();
+}
 
 export class Threads {
-  /** The running threads and the busy ports, each with the attempts that created it or sent it a message. */
-  readonly #users = new Map<Worker | MessagePort, WeakSet<Work>>();
+  readonly #channels = new Map<Worker | MessagePort, Channel>();
+  /** A Worker has no `hasRef`. */
   readonly #unreferenced = new WeakSet<Worker>();
+  readonly #signalers = new WeakSet<Work>();
+  readonly #isHarmless = new WeakMap<object, boolean>();
+  /** True while a response is delivered. A pool then sends its next job, in the context of an unrelated attempt. */
+  #isDelivering = false;
 
   constructor() {
-    process.on("worker", (thread) => this.#useThread(thread, currentWork()));
-    observe(Worker.prototype, "postMessage", (thread) => this.#useThread(thread, currentWork()));
-    // A Worker has no `hasRef`.
-    observe(Worker.prototype, "ref", (thread) => {
+    subscribe("worker_threads", (message) => {
+      const channel = this.#open((message as { worker: Worker }).worker);
+      if (channel) channel.creator = currentWork();
+    });
+    observeOutermost(Worker.prototype, "postMessage", (thread) => this.#send(thread));
+    observeOutermost(Worker.prototype, "ref", (thread) => {
       this.#unreferenced.delete(thread);
-      this.#useThread(thread);
+      this.#open(thread);
     });
-    observe(Worker.prototype, "unref", (thread) => this.#unreferenced.add(thread));
-    observe(MessagePort.prototype, "postMessage", (port) => {
+    observeOutermost(Worker.prototype, "unref", (thread) => this.#unreferenced.add(thread));
+    observeOutermost(MessagePort.prototype, "postMessage", (port) => {
       // Node.js uses ports without listeners to clone values.
-      if (port.listenerCount("message") > 0) this.#use(port, "close", currentWork());
+      if (port.listenerCount("message") > 0) this.#send(port);
     });
-    observe(MessagePort.prototype, "unref", (port) => {
-      if (this.#users.has(port)) this.#users.set(port, new WeakSet());
+    // A pool must keep the process alive while it has work, so this shows that the thread is idle.
+    observeOutermost(MessagePort.prototype, "unref", (port) => {
+      if (this.#channels.has(port)) this.#channels.set(port, new Channel());
     });
+    wrap(Worker.prototype, "emit", (thread, call, [type]) => this.#deliver(thread, type, call));
+    wrap(MessagePort.prototype, DISPATCH, (port, call, [, type]) => this.#deliver(port, type, call));
+    for (const method of ["notify", "store"]) observe(Atomics, method, (cells) => this.#signal(cells));
   }
 
-  mayRun(work: Work): boolean {
-    for (const [target, users] of this.#users)
-      if (users.has(work) || (target instanceof Worker && !this.#unreferenced.has(target))) return true;
-    return process.getActiveResourcesInfo().includes("MessagePort");
-  }
-
-  #useThread(thread: Worker, work?: Work): void {
-    const hasExited = thread.threadId === -1;
-    // With a loader such as tsx, every `import()` sends a message to an internal thread.
-    if (!hasExited && thread.constructor.name !== "InternalWorker") this.#use(thread, "exit", work);
-  }
-
-  #use(target: Worker | MessagePort, lastEvent: string, work: Work | undefined): void {
-    if (!this.#users.has(target)) {
-      this.#users.set(target, new WeakSet());
-      target.once(lastEvent, () => this.#users.delete(target));
+  /** `hasJobs` is true if a pool may have queued a job of the attempt, which any of its threads can receive. */
+  mayRun(work: Work, finish: Finish, hasJobs: boolean): boolean {
+    if (this.#signalers.has(work)) return true;
+    for (const [target, { creator, sent, responses, users }] of this.#channels) {
+      const isThread = target instanceof Worker;
+      const keepsAlive = isThread && !this.#unreferenced.has(target);
+      if (creator === work ? keepsAlive || finish !== "returned" : keepsAlive && finish === "stopped")
+        return true;
+      // A response may only report progress, so it suffices only if the handler was satisfied.
+      if ((users.get(work) ?? 0) > (finish === "returned" ? responses : 0)) return true;
+      if (hasJobs && sent > responses && (isThread || hasReferencedPort())) return true;
     }
-    if (work) this.#users.get(target)?.add(work);
+    return finish === "stopped" && hasReferencedPort();
   }
+
+  #open(target: Worker | MessagePort): Channel | undefined {
+    const isThread = target instanceof Worker;
+    // With a loader such as tsx, every `import()` sends a message to an internal thread.
+    if (isThread && (target.threadId === -1 || target.constructor.name === "InternalWorker"))
+      return undefined;
+    if (!this.#channels.has(target)) {
+      this.#channels.set(target, new Channel());
+      target.once(isThread ? "exit" : "close", () => this.#channels.delete(target));
+    }
+    return this.#channels.get(target);
+  }
+
+  #send(target: Worker | MessagePort): void {
+    const channel = this.#open(target);
+    // Messages during startup are settings, which need no response.
+    if (!channel || !isFollowing()) return;
+    channel.sent++;
+    const work = this.#isDelivering ? undefined : currentWork();
+    if (work) channel.users.set(work, channel.sent);
+  }
+
+  #deliver(target: Worker | MessagePort, type: unknown, call: () => unknown): unknown {
+    const channel = type === "message" ? this.#channels.get(target) : undefined;
+    if (!channel) return call();
+    channel.responses = Math.min(channel.responses + 1, channel.sent);
+    this.#isDelivering = true;
+    try {
+      return call();
+    } finally {
+      this.#isDelivering = false;
+    }
+  }
+
+  #signal(cells: unknown): void {
+    if (!ArrayBuffer.isView(cells)) return;
+    // The first lines are the message, this method and its two wrappers.
+    if (!this.#isHarmless.has(cells))
+      this.#isHarmless.set(
+        cells,
+        HARMLESS_SIGNAL.test(String(new Error().stack).split("\n").slice(4).join()),
+      );
+    const work = this.#isHarmless.get(cells) ? undefined : currentWork();
+    if (work) this.#signalers.add(work);
+  }
+}
+
+function hasReferencedPort(): boolean {
+  return process.getActiveResourcesInfo().includes("MessagePort");
 }
 
 /** True during an observed call. The methods of a thread call those of its port, which must not count separately. */
 let isObserving = false;
 
-function observe<T extends Worker | MessagePort>(
+function observeOutermost<T extends object>(
   prototype: T,
-  method: "postMessage" | "ref" | "unref",
+  method: string,
   observer: (target: T) => void,
 ): void {
-  const original = prototype[method];
-  Reflect.set(prototype, method, function (this: T, ...args: unknown[]): unknown {
-    if (isObserving) return Reflect.apply(original, this, args);
+  wrap(prototype, method, (target, call) => {
+    if (isObserving) return call();
     isObserving = true;
     try {
-      observer(this);
-      return Reflect.apply(original, this, args);
+      observer(target);
+      return call();
     } finally {
       isObserving = false;
     }
