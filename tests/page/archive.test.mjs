@@ -49,6 +49,11 @@ test("a purged task is found by date, its output is searched, and its trend is d
   const page = await browser.page(`${url}#jobs`, { timezoneId: timeZone });
   const api = (path, data) => page.context().request.fetch(new URL(`v1/${path}`, url).href, { method: data ? "POST" : "GET", data }).then((response) => response.json());
 
+  await api("tasks", { kind: "django", worker: true, name: "shop.tasks.send_mail" });
+  const sync = (fields) => api(`workers/${"1".repeat(32)}/sync`, { name: "web", kinds: ["django"], slots: 1, ...fields });
+  const { starts } = await sync({ seq: 1, wait_ms: 2_000 });
+  await sync({ seq: 2, ends: [{ attempt: starts[0].attempt, outcome: "succeeded" }] });
+
   const script = `echo 'early Needle.*'; seq 1500; printf 'nee\\033[31mdle.*\\033[0m <b>bold</b>\\n'; seq 200; echo 'NEEDLE.* needle'; exit 1`;
   const { id } = await api("tasks", { name: "report", argv: ["sh", "-c", script] });
   const run = await api("jobs/restore/runs", { params: { volume: "v7", archive: "/nonexistent" } });
@@ -100,6 +105,11 @@ test("a purged task is found by date, its output is searched, and its trend is d
   assert.match(await page.locator(".summary tr", { hasText: "restore" }).innerText(), /restore\s+0\s+1\s+0\s+0%/);
   await page.getByRole("link", { name: "exec" }).click();
   await drawn(page, "durations", "ink");
+  await page.getByRole("link", { name: "Trends" }).click();
+  await page.locator(".summary a", { hasText: "django/shop.tasks.send_mail" }).click();
+  await page.locator("h1", { hasText: "Function trend" }).waitFor();
+  await page.getByRole("link", { name: "History" }).click();
+  await page.locator(ROWS, { hasText: "shop.tasks.send_mail" }).waitFor();
   assert.deepEqual([page.wrong, page.consoleErrors], [[], []]);
 });
 

@@ -56,7 +56,7 @@ test("a kind is paused, and its failures are retried, cancelled and acknowledged
   const [first, second] = resumed.starts.toSorted((one, two) => two.payload.localeCompare(one.payload)).map(({ attempt }) => attempt);
   await sync({ ends: [
     { attempt: first, outcome: "failed", snoozed: true, retry_after_ms: 3_600_000 },
-    { attempt: second, outcome: "failed", error: { message: "rejected", log: "INFO connecting\nERROR <b>550</b>" } },
+    { attempt: second, outcome: "failed", error: { message: "rejected" }, log: "INFO connecting\nERROR <b>550</b>" },
   ] });
   await page.setViewportSize({ width: 1400, height: 900 });
   await page.goto(`${url}#task?id=${first.task}`);

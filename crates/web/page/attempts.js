@@ -75,7 +75,7 @@ export const result = ({ id, result: json }, name = "Result") => (typeof json !=
 /** The error of a worker task.
  * @type {(task: TaskView) => Html} */
 const workerError = ({ error }) => html`<section>
-  ${error ? html`<h2>Error</h2> <p class="outcome">${named([error.type, error.message].filter(Boolean).join(": "))}</p>
+  ${error?.type || error?.message || error?.traceback ? html`<h2>Error</h2> <p class="outcome">${named([error.type, error.message].filter(Boolean).join(": "))}</p>
     ${error.traceback ? box("traceback", "Traceback", colored(error.traceback)) : nothing}` : nothing}
   ${error?.log ? html`<h2>Last log records</h2> ${box("log-records", "Last log records", colored(error.log))}` : html`<p class="dim">Workers keep their own logs.</p>`}
 </section>`;

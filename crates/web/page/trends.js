@@ -48,7 +48,7 @@ export function trends() {
   const response = currentTrends();
   if (response?.failure?.status === 409 && !s.status?.archive) return html`<h1 class="unseen">Trends</h1> ${withoutArchive()}`;
   return html`<article class="trends">
-    ${name ? html`<header><h1 tabindex="-1"><small>${GROUPINGS.get(by)} trend</small> ${named(name)}</h1> ${links(by, name, response)}</header>` : html`<h1 class="unseen">Trends</h1>`}
+    ${name ? html`<header><h1 tabindex="-1"><small>${name.includes("/") ? "Function" : GROUPINGS.get(by)} trend</small> ${named(name)}</h1> ${links(by, name, response)}</header>` : html`<h1 class="unseen">Trends</h1>`}
     <div class="modes"><nav aria-label="Period">${PERIODS.map(period)}</nav> ${dateFields()}</div>
     ${content(response, name)}
   </article>`;
@@ -101,6 +101,10 @@ const FIGURES = [
   ["Peak memory", ({ peak_memory_bytes }) => optional(bytes, peak_memory_bytes), "wide"],
 ];
 
+/** Allows line breaks between the parts of a function's name.
+ * @type {(name: string) => Html} */
+const breakable = (name) => html`<bdi>${name.split(/(?<=[./])/).map((part) => html`${part}<wbr />`)}</bdi>`;
+
 /** @type {(grouping: [string, string], series: Series[]) => Html} */
 function table([by, heading], series) {
   const all = series.filter((one) => one.by === by);
@@ -111,7 +115,7 @@ function table([by, heading], series) {
     <table class="summary">
       ${head([heading], ...FIGURES.map(([label, , width = ""]) => [label, `number ${width}`]))}
       <tbody>${shown.map(({ name, total }) => html`<tr>
-        <th scope="row"><a class="open" href=${toTrends({ ...s.filter, by, name })}>${named(name)}</a></th>
+        <th scope="row"><a class="open" href=${toTrends({ ...s.filter, by, name })}>${breakable(name)}</a></th>
         ${FIGURES.map(([, format, width]) => html`<td class="number ${width}">${format(total)}</td>`)}
       </tr>`)}</tbody>
     </table>
