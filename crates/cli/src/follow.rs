@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::args::LogsArgs;
 use super::failure::{Failure, reworded};
-use super::outage::Outage;
+use super::outage::{Outage, is_transient};
 use super::output::{self, Output, raw};
 use super::prefix::Prefix;
 use super::run::logs::Selection;
@@ -94,7 +94,11 @@ pub(super) async fn logs(client: &Client, output: Output, args: &LogsArgs) -> Re
             worker::print_logs(client, &ended, "").await?;
         }
         warn_of_leftovers(&ended, args.attempt);
-        return Ok(if ended.is_purged() { Exit::NotFound } else { Exit::Ok });
+        if !ended.is_purged() {
+            return Ok(Exit::Ok);
+        }
+        let is_gone = client.show(id).await.is_err_and(|error| !is_transient(&error));
+        return Ok(if is_gone { Exit::NotFound } else { Exit::Unknown });
     }
     // The request for output explains a missing task in more detail.
     let before = match shown {
@@ -222,7 +226,7 @@ pub(super) async fn follow(
     let mut said = None;
     let mut waits = Waits::default();
     loop {
-        let view = match client.watch(vec![(task, revision)], pause).await {
+        let mut view = match client.watch(vec![(task, revision)], pause).await {
             Ok(views) => views.into_iter().next().ok_or_else(|| gone(task))?,
             Err(error) => {
                 outage.back_off(error).await?;
@@ -231,6 +235,18 @@ pub(super) async fn follow(
         };
         if outage.end() {
             ended_since = None;
+        }
+        if view.is_purged() {
+            // A watch reports only the final state if the archive is slow or unavailable.
+            match client.show(&task.to_string()).await {
+                Ok(archived) => view = archived,
+                Err(error) if !is_transient(&error) => {}
+                Err(error) if printed.attempt > 0 => return Err(error.into()),
+                Err(error) => {
+                    output::say(&format!("taskd: cannot read the output: {}", reworded(&error.to_string())));
+                    return Ok(view);
+                }
+            }
         }
         if is_run(&view.spec) {
             return Ok(view);

@@ -125,7 +125,11 @@ impl History {
     async fn explain_unchanged(&self, id: &str, changed: &str, missing: ApiError) -> ApiError {
         let Some(archive) = self.archive_for(&missing) else { return missing };
         let found = timed(details_timeout(archive), self.find(id.to_owned(), missing.clone())).await;
-        let Ok(FinishedTask { task, .. }) = found else { return missing };
+        let task = match found {
+            Ok(found) => found.task,
+            Err(error) if error.kind == ApiErrorKind::Unknown => return error,
+            Err(_) => return missing,
+        };
         let (id, state) = (task.id, task.state);
         let hint = match changed {
             "retried" if dispatcher::is_restorable(&task) && state != TaskState::Succeeded => {

@@ -102,6 +102,9 @@ impl History {
             ),
             Ok(None) => return Err(missing),
             Err(error) if task.archived => return Err(error),
+            Err(error) if attempt.started_ms.is_some() => {
+                return Err(ApiError::new(error.kind, format!("{missing}; {error}")));
+            }
             Err(error) => format!("{missing}; {error}"),
         };
         Err(ApiError::new(ApiErrorKind::NotFound, message))

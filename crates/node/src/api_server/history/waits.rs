@@ -11,7 +11,7 @@ use proto::worker::{ResultAccess, TaskResult, Unavailable, WAIT_TASKS_MAX, WaitR
 use proto::{FRAME_BYTES_MAX, TaskId};
 use tokio::time::Instant;
 
-use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, timed};
+use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, has_corrupt_files, timed};
 
 /// The number of tasks that are read at once. Each may have a large payload and result.
 const LOOKUP_TASKS_MAX: usize = 32;
@@ -77,7 +77,7 @@ impl History {
         Ok(ids.iter().filter_map(|id| views.remove(id)).collect())
     }
 
-    /// Waits for results. If the archive cannot be read, the response is that of the dispatcher.
+    /// Waits for results. Tasks that cannot be looked up in the archive are omitted, and the call fails if no others remain.
     pub(in crate::api_server) async fn wait(
         self,
         request: WaitRequest,
@@ -104,8 +104,13 @@ impl History {
         let purged = expired.into_iter().zip(retained).filter_map(|(id, retained)| (!retained).then_some(id));
         let wanted: Vec<_> = purged.chain(response.unknown.iter().copied()).collect();
         let convert = |task| result(task, access);
-        let Lookup { found, .. } = lookup(archive, &wanted, details_timeout(archive), convert).await;
-        Ok(if found.is_empty() { response } else { merge(response, &wanted, found) })
+        let has_others = response.tasks.len() + response.unknown.len() > wanted.len();
+        let timeout = if has_others { details_timeout(archive) } else { LOOKUP_TIMEOUT };
+        let Lookup { found, error } = lookup(archive, &wanted, timeout, convert).await;
+        match error {
+            Some(error) if found.is_empty() && !has_others => Err(error),
+            _ => Ok(merge(response, &wanted, found)),
+        }
     }
 }
 
@@ -129,10 +134,19 @@ async fn lookup<T: serde::Serialize>(
     convert: impl Fn(FinishedTask) -> T,
 ) -> Lookup<T> {
     let (deadline, mut found, mut bytes) = (Instant::now() + timeout, BTreeMap::new(), 0);
-    for ids in ids.chunks(LOOKUP_TASKS_MAX) {
+    let (mut chunks, mut last_error) = (Vec::from_iter(ids.chunks(LOOKUP_TASKS_MAX).rev()), None);
+    while let Some(ids) = chunks.pop() {
         let left = deadline.saturating_duration_since(Instant::now());
         let tasks = match timed(left, archive.find_all(ids.to_vec())).await {
             Ok(tasks) => tasks,
+            // An unreadable file may affect only some of the tasks.
+            Err(error) if Instant::now() < deadline && has_corrupt_files(archive) => {
+                if ids.len() > 1 {
+                    chunks.extend(ids.chunks(1).rev());
+                }
+                last_error = Some(error);
+                continue;
+            }
             Err(error) => return Lookup { found, error: Some(error) },
         };
         for (id, task) in ids.iter().zip(tasks) {
@@ -144,7 +158,7 @@ async fn lookup<T: serde::Serialize>(
             }
         }
     }
-    Lookup { found, error: None }
+    Lookup { found, error: last_error }
 }
 
 /// Adds archived results to a response. The `wanted` tasks that were not looked up are omitted, so that the caller asks again.
