@@ -2,6 +2,7 @@
 //!
 //! The limits depend only on the archive's own files. A full disk stops uploads, but never causes a deletion.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use clock::Instant;
@@ -17,6 +18,8 @@ use crate::store::Error;
 
 /// The maximum number of files that one pass deletes.
 const PASS_FILES_MAX: usize = 256;
+/// The number of files that could not be deleted after which the cleaner returns to the first of them.
+const SKIPPED_FILES_MAX: usize = 4_096;
 /// The bounds of the time between passes, which is otherwise the flush interval.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -64,6 +67,8 @@ pub(crate) struct Cleaner {
     swept: Option<Instant>,
     /// The time before which bulk files were deleted for size, until `cluster.json` contains it.
     unrecorded_ms: Option<u64>,
+    /// The files that could not be deleted, with their sizes and errors. They are retried when no other file is due.
+    skipped: HashMap<FileName, (u64, Error)>,
 }
 
 impl Cleaner {
@@ -102,14 +107,18 @@ impl Cleaner {
         let recorded = self.record(context, lineage, trusted_ms).await;
         let is_more = !doomed.is_empty();
         if is_more && context.is_maintainer() {
-            delete(context, doomed).await?;
+            delete(context, doomed, &mut self.skipped).await;
         } else if self.swept.is_none_or(|swept| now.since(swept) >= HOUR) {
             for cluster in lineage.owned() {
                 context.store.sweep(cluster, now_ms.saturating_sub(HOUR_MS)).await?;
             }
             self.swept = Some(now);
         }
-        recorded.map(|()| is_more)
+        let error = self.skipped.values().next().map(|(_, error)| error.clone());
+        if !is_more || self.skipped.len() >= SKIPPED_FILES_MAX {
+            self.skipped.clear();
+        }
+        error.map_or(recorded, Err).map(|()| is_more)
     }
 
     /// Returns the next files to delete.
@@ -122,13 +131,15 @@ impl Cleaner {
         let (options, index, owned) = (&context.options, &context.index, lineage.owned());
         let age_ms = proto::millis(options.retention_age);
         let before_ms = trusted_ms.map_or(0, |now_ms| now_ms.saturating_sub(age_ms));
-        let oldest = query(index.oldest(owned.clone(), false, PASS_FILES_MAX)).await?;
+        let oldest = self.oldest(context, lineage, false).await?;
         let mut doomed: Vec<_> = oldest.iter().filter(|(name, _)| name.at_ms < before_ms).cloned().collect();
         // Unlike the age of a file, the total size is only known from a complete index.
         if doomed.is_empty() && index.is_complete() {
             let excess = query(index.bytes(owned.clone())).await?.saturating_sub(options.retention_bytes);
+            // Newer files are not deleted in place of those that cannot be.
+            let excess = excess.saturating_sub(self.skipped.values().map(|(size, _)| size).sum());
             if excess > 0 {
-                let bulk = query(index.oldest(owned.clone(), true, PASS_FILES_MAX)).await?;
+                let bulk = self.oldest(context, lineage, true).await?;
                 let oldest = if bulk.is_empty() { oldest } else { bulk };
                 // An index that has begun a rebuild in the meantime may lack bulk files.
                 doomed = covering(oldest, if index.is_complete() { excess } else { 0 });
@@ -138,6 +149,17 @@ impl Cleaner {
         }
         doomed.retain(|(name, _)| owned.contains(&name.cluster));
         Ok(doomed)
+    }
+
+    async fn oldest(
+        &self,
+        context: &Context,
+        lineage: &Lineage,
+        bulk_only: bool,
+    ) -> Result<Vec<Candidate>, Error> {
+        let limit = PASS_FILES_MAX + self.skipped.len();
+        let files = query(context.index.oldest(lineage.owned(), bulk_only, limit)).await?.into_iter();
+        Ok(files.filter(|(name, _)| !self.skipped.contains_key(name)).take(PASS_FILES_MAX).collect())
     }
 
     /// Updates the times in `cluster.json`, if they are outdated.
@@ -171,18 +193,18 @@ fn covering(mut candidates: Vec<Candidate>, mut bytes: u64) -> Vec<Candidate> {
     candidates
 }
 
-/// Deletes files, and removes them from the index. A file that cannot be deleted does not protect the others.
-async fn delete(context: &Context, files: Vec<Candidate>) -> Result<(), Error> {
-    let deletions = files.into_iter().map(|(name, _)| {
+/// Deletes files, and removes them from the index. Adds those that cannot be deleted to `skipped`.
+async fn delete(context: &Context, files: Vec<Candidate>, skipped: &mut HashMap<FileName, (u64, Error)>) {
+    let deletions = files.into_iter().map(|(name, size)| {
         let store = context.store.clone();
-        async move { store.delete(&name).await.map(|()| name) }
+        async move { (store.delete(&name).await, name, size) }
     });
     let mut results = futures::stream::iter(deletions.collect::<Vec<_>>()).buffer_unordered(DELETIONS_MAX);
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    while errors.len() < 2 * DELETIONS_MAX {
+    let (mut deleted, skipped_max) = (Vec::new(), skipped.len() + 2 * DELETIONS_MAX);
+    while skipped.len() < skipped_max {
         match results.next().await {
-            Some(Ok(name)) => deleted.push(name),
-            Some(Err(error)) => errors.push(error),
+            Some((Ok(()), name, _)) => deleted.push(name),
+            Some((Err(error), name, size)) => drop(skipped.insert(name, (size, error))),
             None => break,
         }
     }
@@ -191,7 +213,6 @@ async fn delete(context: &Context, files: Vec<Candidate>) -> Result<(), Error> {
     if timeout(SOURCE_TIMEOUT, context.index.removed(deleted)).await.is_err() {
         context.index.invalidate();
     }
-    errors.into_iter().next().map_or(Ok(()), Err)
 }
 
 async fn query<T>(query: impl Future<Output = Result<T, crate::index::Error>>) -> Result<T, Error> {

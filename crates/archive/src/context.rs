@@ -1,11 +1,11 @@
 //! The state that the archive's loops and handles share.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use proto::ClusterId;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::archive::{ArchiveStatus, Backlog};
+use proto::archive::{ArchiveStatus, Backlog, Identity};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::timeout;
 
@@ -30,6 +30,16 @@ pub(crate) struct Flushes {
     pub(crate) completed: u64,
 }
 
+/// Whether the storage is known to contain the cluster's archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trust {
+    /// No leader has confirmed the archive's ID. The archive is only read.
+    Unverified,
+    Verified,
+    /// The archive is missing, or is another one. It is neither read nor written.
+    Rejected,
+}
+
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) options: Options,
@@ -48,6 +58,9 @@ pub(crate) struct Context {
     /// Serializes the updates of `cluster.json`.
     pub(crate) manifest_turn: Mutex<()>,
     pub(crate) lineage: watch::Sender<Option<Lineage>>,
+    pub(crate) trust: watch::Sender<Trust>,
+    /// Whether the marker in the data directory existed when the archive was found missing.
+    pub(crate) was_marked: AtomicBool,
 }
 
 impl Context {
@@ -73,6 +86,8 @@ impl Context {
             flush_requested: Notify::new(),
             manifest_turn: Mutex::new(()),
             lineage: watch::Sender::new(None),
+            trust: watch::Sender::new(Trust::Unverified),
+            was_marked: AtomicBool::new(false),
             options,
         }
     }
@@ -99,15 +114,30 @@ impl Context {
     pub(crate) fn current_lineage(&self) -> Option<Lineage> {
         // A node that is disconnected or stopping still belongs to its last cluster.
         let cluster = self.options.sources.cluster();
-        self.lineage
-            .borrow()
-            .clone()
-            .filter(|lineage| cluster.is_none_or(|cluster| lineage.cluster == cluster))
+        let lineage = self.lineage.borrow().clone()?;
+        // A node that has just become the leader has not compared the storage with the record yet.
+        let recorded = self.backlog.borrow().as_ref().and_then(|it| self.recorded_id(it, lineage.cluster));
+        let is_current = cluster.is_none_or(|cluster| lineage.cluster == cluster)
+            && recorded.is_none_or(|id| id == lineage.id)
+            && *self.trust.borrow() != Trust::Rejected;
+        is_current.then_some(lineage)
     }
 
-    /// Returns the ID under which files are uploaded.
+    /// Returns the task log's record for this node's location.
+    pub(crate) fn recorded<'b>(&self, backlog: &'b Backlog) -> Option<&'b Identity> {
+        let location = self.options.location.with_endpoint();
+        backlog.identities.iter().find(|identity| identity.location == location)
+    }
+
+    /// Returns the ID that the manifest of `cluster` must have.
+    pub(crate) fn recorded_id(&self, backlog: &Backlog, cluster: ClusterId) -> Option<String> {
+        self.recorded(backlog).filter(|identity| identity.cluster == cluster)?.id.clone()
+    }
+
+    /// Returns the ID under which files are uploaded, or `None` while uploads have to wait.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.current_lineage().map(|lineage| lineage.cluster)
+        let is_verified = *self.trust.borrow() == Trust::Verified;
+        self.current_lineage().filter(|_| is_verified).map(|lineage| lineage.cluster)
     }
 
     /// Returns `true` if the lineage is known and includes the predecessors that the dispatcher reports.
@@ -127,7 +157,7 @@ impl Context {
         if self.lineage.borrow().as_ref() == Some(&lineage) {
             return;
         }
-        self.store.require_manifest(lineage.cluster);
+        self.store.require_manifest(lineage.cluster, &lineage.id);
         self.index.set_scope(Scope {
             archive_id: lineage.id.clone(),
             clusters: lineage.readable(),
@@ -163,7 +193,7 @@ impl Context {
         status.backlog_outputs = self.backlog_outputs.load(Ordering::Relaxed);
         self.health.report(&mut status);
         self.index.report(&mut status);
-        if let Some(lineage) = self.lineage.borrow().clone() {
+        if let Some(lineage) = self.current_lineage() {
             (status.id, status.predecessors) = (Some(lineage.id), lineage.predecessors);
         }
         if let Some(backlog) = &*self.backlog.borrow() {

@@ -8,6 +8,9 @@ pub(crate) const DAY_MS: u64 = 86_400_000;
 /// The latest time that a name can contain. Times have 13 digits, so that names sort by time.
 const AT_MS_MAX: u64 = 9_999_999_999_999;
 
+/// The amount that each part of a leader's file adds to the epoch in its name. Epochs are 32-bit versions of a znode.
+const PART_EPOCHS: u64 = 10_000_000_000;
+
 /// A kind of record. Each has its own directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Stream {
@@ -52,6 +55,15 @@ pub(crate) struct FileName {
 }
 
 impl FileName {
+    /// Returns the name of a part of a leader's rejected file, counted from 1. Release 0.3 reads such names too.
+    pub(crate) fn part(&self, number: u64) -> Self {
+        let mut name = self.clone();
+        if let Writer::Leader(epoch) = &mut name.writer {
+            epoch.0 = epoch.0.saturating_add(number.saturating_mul(PART_EPOCHS));
+        }
+        name
+    }
+
     /// Parses a path relative to the archive's URL. Returns `None` unless taskd would write exactly this name.
     pub(crate) fn parse(path: &str) -> Option<Self> {
         let mut parts = path.split('/');

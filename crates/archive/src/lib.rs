@@ -7,7 +7,8 @@
 //! ```
 //!
 //! **Invariants**
-//! - Data is confirmed to its source only after the storage has accepted it.
+//! - Data is confirmed to its source only after the storage has accepted it, or has rejected that one record.
+//! - Nothing is uploaded to an archive other than the one that the cluster has recorded for its location.
 //! - Files are immutable. An upload that is repeated uses the same name, so it cannot duplicate records.
 //! - All work runs on the archive's own thread, so that slow storage never delays the node.
 //! - Only files whose names `layout` accepts are deleted, and only under this cluster's ID or an adopted one.
@@ -20,6 +21,7 @@
 //! | `layout`, `format` | The names and contents of files; no I/O |
 //! | `store` | Access to the directory or bucket |
 //! | `manifest`, `lineage` | `cluster.json`: the archive's ID, predecessors and adoption |
+//! | `identity` | The check that the storage contains the cluster's archive |
 //! | `upload` | The loops that upload tasks, output and audit entries |
 //! | `cleaner` | The age and size limits |
 //! | `index`, `query` | The local index and the queries that use it |
@@ -32,6 +34,7 @@ mod driver;
 mod format;
 mod handle;
 mod health;
+mod identity;
 mod index;
 mod layout;
 mod lineage;

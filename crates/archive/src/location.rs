@@ -10,7 +10,7 @@ use hyper::Uri;
 pub struct S3Settings {
     /// The `http` or `https` URL of the server. Defaults to Amazon S3.
     pub endpoint: Option<String>,
-    /// The region. Defaults to `us-east-1`.
+    /// The region. Defaults to `AWS_REGION`, `AWS_DEFAULT_REGION` or `us-east-1`.
     pub region: Option<String>,
     /// The file that contains the access key. Defaults to the environment variables.
     pub credentials_file: Option<PathBuf>,
@@ -69,6 +69,16 @@ impl Location {
     /// Returns the location for a directory, whose path may be relative and need not be UTF-8.
     pub fn directory(path: &Path) -> Self {
         Self(Place::Directory(path.components().collect()))
+    }
+
+    /// Returns the URL and the endpoint, because buckets on different servers can have the same name.
+    pub(crate) fn with_endpoint(&self) -> String {
+        match &self.0 {
+            Place::Bucket(Bucket { settings: S3Settings { endpoint: Some(endpoint), .. }, .. }) => {
+                format!("{self} at {}", endpoint.trim_end_matches('/'))
+            }
+            _ => self.to_string(),
+        }
     }
 
     /// Returns `true` if the archive is a directory inside `directory`.

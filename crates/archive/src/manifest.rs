@@ -1,11 +1,8 @@
 //! Reads and maintains `cluster.json`, which identifies an archive and lists the clusters whose history it includes.
 
-use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::PathBuf;
 use std::time::Duration;
 
-use atomic_file::AtomicFile;
 use proto::ClusterId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::Predecessor;
@@ -13,12 +10,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::context::{Context, POLL_INTERVAL, SOURCE_TIMEOUT};
+use crate::context::{Context, POLL_INTERVAL, Trust};
 use crate::health::Activity;
-use crate::layout;
 use crate::lineage::Lineage;
-use crate::location::Place;
 use crate::store::Error;
+use crate::{identity, layout};
 
 /// The version of the layout and of the rows.
 const FORMAT: u64 = 1;
@@ -26,8 +22,8 @@ const FORMAT: u64 = 1;
 const PREDECESSORS_MAX: usize = 64;
 /// The time for which a missing file is not an error, because the leader may be about to create it.
 const CREATION_GRACE: Duration = Duration::from_secs(30);
-/// The file in the data directory that shows that an archive directory has existed.
-const SEEN: &str = "archive-seen";
+/// The minimum interval between reads of an open archive's manifest.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The contents of `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,7 +61,7 @@ impl Manifest {
 
 /// Keeps the lineage current. Never returns.
 pub(crate) async fn follow(context: &Context) {
-    let interval = context.options.flush_interval.clamp(Duration::from_secs(1), Duration::from_secs(30));
+    let interval = context.options.flush_interval.clamp(INTERVAL_MIN, Duration::from_secs(30));
     let mut missing_since = None;
     let mut backlog = context.backlog.subscribe();
     loop {
@@ -79,7 +75,7 @@ pub(crate) async fn follow(context: &Context) {
             Ok(true) => {
                 missing_since = None;
                 context.health.succeeded(Activity::Manifest);
-                interval
+                if context.cluster().is_some() { interval } else { INTERVAL_MIN }
             }
             Ok(false) if missing_since.get_or_insert_with(Instant::now).elapsed() < CREATION_GRACE => {
                 context.health.dismiss(Activity::Manifest);
@@ -104,21 +100,47 @@ pub(crate) async fn update(
     cluster: ClusterId,
     change: &(dyn Fn(&mut Manifest) + Sync),
 ) -> Result<bool, Error> {
+    Box::pin(synchronize(context, cluster, change, false)).await
+}
+
+/// Implements [`update`]. With `accepts_loss`, a leader uses the storage even if it lacks the recorded archive.
+async fn synchronize(
+    context: &Context,
+    cluster: ClusterId,
+    change: &(dyn Fn(&mut Manifest) + Sync),
+    accepts_loss: bool,
+) -> Result<bool, Error> {
     // The holder's operations all have deadlines.
     let _turn = context.manifest_turn.lock().await;
-    let stored = read(context, cluster).await?;
+    // The checks and the writes must assume the same role, even if it changes in between.
+    let backlog = context.backlog.borrow().clone();
+    let backlog = backlog.as_ref();
+    let is_maintainer = backlog.is_some() || context.is_private();
+    let is_checked = !accepts_loss || backlog.is_none();
+    let file = read(context, cluster).await?;
+    let (exists, stored) = (file.is_some(), file.flatten());
     let known = context.lineage.borrow().clone().filter(|known| known.cluster == cluster);
+    let mut trust = Trust::Verified;
+    match &stored {
+        Some(stored) if is_checked => trust = identity::check(context, cluster, backlog, &stored.id).await?,
+        None if is_checked && !exists => identity::check_missing(context, cluster, backlog).await?,
+        _ => {}
+    }
     let mut manifest = match &stored {
         Some(stored) => stored.clone(),
+        None if is_maintainer => {
+            let created = create(context, known.as_ref());
+            // A repaired manifest keeps its ID, so that it matches the record even if this leader fails now.
+            let is_repair = is_checked && (exists || *context.trust.borrow() != Trust::Rejected);
+            let recorded = backlog.filter(|_| is_repair).and_then(|it| context.recorded_id(it, cluster));
+            Manifest { id: recorded.unwrap_or(created.id), ..created }
+        }
         None => {
-            check_mounted(context).await?;
-            if !context.is_maintainer() {
-                return Ok(false);
-            }
-            create(context, known.as_ref())
+            context.trust.send_replace(Trust::Unverified);
+            return Ok(false);
         }
     };
-    if context.is_maintainer() {
+    if is_maintainer {
         for earlier in context.restored_from() {
             if earlier != cluster && !manifest.has(earlier) {
                 let added = ancestry(context, cluster, earlier, &manifest).await?;
@@ -133,8 +155,8 @@ pub(crate) async fn update(
         }
     }
     let Manifest { id, mut predecessors, bulk_deleted_before_ms, cleaned_ms, .. } = manifest;
+    identity::record(context, cluster, backlog, &id).await?;
     if known.as_ref().is_none_or(|known| known.id != id) {
-        remember(context, cluster).await;
         match known {
             Some(known) => {
                 tracing::warn!(old = known.id, new = id, "the archive has been emptied or replaced")
@@ -144,21 +166,34 @@ pub(crate) async fn update(
     }
     predecessors.retain(|earlier| earlier.cluster != cluster);
     context.publish(Lineage { cluster, id, predecessors, bulk_deleted_before_ms, cleaned_ms });
+    context.trust.send_replace(trust);
     Ok(true)
 }
 
-/// Makes the history of `earlier` readable, and subjects it to this cluster's limits.
+/// Makes the history of `earlier` readable, and subjects it to this cluster's limits. With this cluster's own ID, replaces a
+/// lost archive with whatever the storage contains.
 pub(crate) async fn adopt(context: &Context, earlier: ClusterId) -> Result<(), ApiError> {
     let unavailable =
         |error: Error| ApiError::new(ApiErrorKind::Unknown, format!("the archive is unavailable: {error}"));
     let no_leader = || ApiError::new(ApiErrorKind::NoLeader, "only the leader can adopt an archive");
     context.poll_backlog().await?;
     let cluster = context.options.sources.cluster().ok_or_else(no_leader)?;
-    if earlier == cluster {
-        return Err(ApiError::new(ApiErrorKind::Invalid, format!("{earlier} is the ID of this cluster")));
+    let updated = update(context, cluster, &|_| ()).await;
+    if earlier == cluster && *context.trust.borrow() == Trust::Rejected {
+        let is_open = Box::pin(synchronize(context, cluster, &|_| (), true)).await.map_err(unavailable)?;
+        if !is_open {
+            return Err(no_leader());
+        }
+        tracing::warn!("continuing without the history in the lost archive");
+        context.health.succeeded(Activity::Manifest);
+        return Ok(());
     }
-    update(context, cluster, &|_| ()).await.map_err(unavailable)?;
-    let manifest = read(context, cluster).await.map_err(unavailable)?.ok_or_else(no_leader)?;
+    updated.map_err(unavailable)?;
+    if earlier == cluster {
+        let message = format!("{earlier} is the ID of this cluster, whose archive is not lost");
+        return Err(ApiError::new(ApiErrorKind::Invalid, message));
+    }
+    let manifest = read(context, cluster).await.map_err(unavailable)?.flatten().ok_or_else(no_leader)?;
     let mut added = Vec::new();
     if !manifest.has(earlier) {
         let mut others = context.store.clusters().await.map_err(unavailable)?;
@@ -196,12 +231,13 @@ fn not_found(context: &Context, wanted: ClusterId, others: &[ClusterId]) -> Stri
     format!("{} has no archive of cluster {wanted}; it contains {others}", context.options.location)
 }
 
-/// Reads a cluster's manifest. Returns `None` if it is missing or corrupt.
-async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Manifest>, Error> {
+/// Reads a cluster's manifest. Returns `None` if it is missing, and `Some(None)` if it is corrupt.
+async fn read(context: &Context, cluster: ClusterId) -> Result<Option<Option<Manifest>>, Error> {
     match context.store.manifest(cluster).await {
-        Ok(Some(bytes)) => Manifest::parse(&bytes, &layout::manifest(cluster)),
+        Ok(Some(bytes)) => Manifest::parse(&bytes, &layout::manifest(cluster)).map(Some),
         Err(error) if !error.is_corrupt() => Err(error),
-        Ok(None) | Err(_) => Ok(None),
+        Err(_) => Ok(Some(None)),
+        Ok(None) => Ok(None),
     }
 }
 
@@ -231,7 +267,8 @@ async fn ancestry(
     earlier: ClusterId,
     manifest: &Manifest,
 ) -> Result<Vec<Predecessor>, Error> {
-    let listed = read(context, earlier).await?.map(|earlier| earlier.predecessors).unwrap_or_default();
+    let listed =
+        read(context, earlier).await?.flatten().map(|earlier| earlier.predecessors).unwrap_or_default();
     let room = PREDECESSORS_MAX.saturating_sub(manifest.predecessors.len());
     let mut newest_first = vec![earlier];
     for Predecessor { cluster: ancestor, .. } in listed.into_iter().rev() {
@@ -244,49 +281,4 @@ async fn ancestry(
         }
     }
     Ok(newest_first.into_iter().rev().map(|cluster| proto::archive::predecessor(cluster, false)).collect())
-}
-
-/// Returns the archive's directory, if it could be on a volume that is not always mounted.
-fn volume(context: &Context) -> Option<PathBuf> {
-    match &context.options.location.0 {
-        Place::Directory(root) if !context.is_private() => Some(root.clone()),
-        _ => None,
-    }
-}
-
-/// Records the path of the manifest in the data directory, so that its absence is noticed even after a restart.
-async fn remember(context: &Context, cluster: ClusterId) {
-    let Some(root) = volume(context) else { return };
-    let (seen, text) = (context.options.data_dir.join(SEEN), seen_text(&root, cluster));
-    let write = move || AtomicFile::new(&seen, &seen.with_extension("tmp")).replace(text.as_bytes());
-    if let Ok(Err(error)) = timeout(SOURCE_TIMEOUT, context.blocking.run(write)).await {
-        tracing::warn!(%error, "failed to write {SEEN} in the data directory");
-    }
-}
-
-fn seen_text(root: &std::path::Path, cluster: ClusterId) -> String {
-    format!("{}\n", root.join(layout::manifest(cluster)).display())
-}
-
-/// Fails if the manifest that this node has seen in the directory is gone. A new archive would hide under the mount point.
-async fn check_mounted(context: &Context) -> Result<(), Error> {
-    let Some(root) = volume(context) else { return Ok(()) };
-    let seen = context.options.data_dir.join(SEEN);
-    let check = move || {
-        let text = fs::read_to_string(&seen).unwrap_or_default();
-        let cluster = text.rsplit('/').nth(1).and_then(|id| id.parse().ok());
-        let path =
-            cluster.filter(|id| seen_text(&root, *id) == text).map(|id| root.join(layout::manifest(id)));
-        match path {
-            Some(path) if !path.try_exists()? => Err(Error::other(format!(
-                "{} has disappeared: mount its volume, or delete {} to start a new archive",
-                path.display(),
-                seen.display()
-            ))),
-            _ => Ok(()),
-        }
-    };
-    timeout(SOURCE_TIMEOUT, context.blocking.run(check))
-        .await
-        .map_err(|_| Error::other("the disk is not responding"))?
 }

@@ -11,9 +11,9 @@ use failpoints::Failpoints;
 use futures::future::BoxFuture;
 use lifecycle::Progress;
 use proto::api::ApiError;
-use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
+use proto::archive::{ArchiveStatus, Backlog, Batch, BatchId, Gap, Identity, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
-use proto::{AttemptId, ClusterId, NodeId};
+use proto::{AttemptId, ClusterId, NodeId, TaskId};
 
 use crate::location::Location;
 use crate::metrics::Metrics;
@@ -61,8 +61,15 @@ pub trait Sources: Debug + Send + Sync + 'static {
     /// Returns the next batch of tasks. The same batch is returned until it is confirmed.
     fn archive_batch(&self) -> BoxFuture<'_, Result<Option<Batch>, ApiError>>;
 
-    /// Confirms that a batch is stored.
-    fn batch_archived(&self, batch: BatchId) -> BoxFuture<'_, Result<(), ApiError>>;
+    /// Commits the identity of the archive to the task log.
+    fn identify_archive(&self, identity: Identity) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Returns the status of the leader's archive, which is the default value if it has none. Returns `None` if no other node
+    /// responds as the leader.
+    fn leader_archive(&self) -> BoxFuture<'_, Option<ArchiveStatus>>;
+
+    /// Confirms that a batch is stored, except for the `rejected` tasks, which become a gap.
+    fn batch_archived(&self, batch: BatchId, rejected: Vec<TaskId>) -> BoxFuture<'_, Result<(), ApiError>>;
 
     /// Returns the output that waits to be archived, or `None` if the runner is not available.
     fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>>;

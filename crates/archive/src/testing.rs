@@ -9,7 +9,9 @@ use clock::ManualClock;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use proto::api::{ApiError, ApiErrorKind};
-use proto::archive::{Backlog, Batch, BatchId, FinishedTask, Gap, OutputBacklog, OutputPiece};
+use proto::archive::{
+    ArchiveStatus, Backlog, Batch, BatchId, FinishedTask, Gap, Identity, OutputBacklog, OutputPiece,
+};
 use proto::audit::AuditEntry;
 use proto::task::TaskState;
 use proto::{AttemptId, ClusterId, Epoch, TaskId};
@@ -57,6 +59,10 @@ pub(crate) struct Supply {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) is_follower: bool,
     pub(crate) predecessors: Vec<ClusterId>,
+    pub(crate) identities: Vec<Identity>,
+    pub(crate) has_archived: bool,
+    pub(crate) leader_archive: Option<ArchiveStatus>,
+    pub(crate) rejected: Vec<TaskId>,
     pub(crate) batch: Option<Batch>,
     /// Whether confirmations of batches fail, as they do when the leader is deposed.
     pub(crate) loses_confirmations: bool,
@@ -100,7 +106,13 @@ impl Sources for Fake {
     fn archive_backlog(&self) -> BoxFuture<'_, Result<Backlog, ApiError>> {
         self.as_leader(|supply| {
             let tasks = supply.batch.as_ref().map_or(0, |batch| batch.tasks.len() as u64);
-            Some(Backlog { tasks, predecessors: supply.predecessors.clone(), ..Backlog::default() })
+            Some(Backlog {
+                tasks,
+                predecessors: supply.predecessors.clone(),
+                identities: supply.identities.clone(),
+                has_archived: supply.has_archived,
+                ..Backlog::default()
+            })
         })
     }
 
@@ -112,8 +124,21 @@ impl Sources for Fake {
         })
     }
 
-    fn batch_archived(&self, id: BatchId) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn identify_archive(&self, identity: Identity) -> BoxFuture<'_, Result<(), ApiError>> {
         self.as_leader(|supply| {
+            supply.identities.retain(|known| known.location != identity.location);
+            supply.identities.push(identity);
+            Some(())
+        })
+    }
+
+    fn leader_archive(&self) -> BoxFuture<'_, Option<ArchiveStatus>> {
+        ready(self.supply().leader_archive.clone()).boxed()
+    }
+
+    fn batch_archived(&self, id: BatchId, rejected: Vec<TaskId>) -> BoxFuture<'_, Result<(), ApiError>> {
+        self.as_leader(|supply| {
+            supply.rejected = rejected;
             (!supply.loses_confirmations).then(|| drop(supply.batch.take_if(|batch| batch.id == id)))
         })
     }

@@ -1,5 +1,9 @@
 //! Tests of the uploads, the manifest and the cleaner. Most perform single steps, so that they do not depend on timers.
 
+mod bucket;
+mod identity;
+mod objects;
+
 use std::fs;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -208,10 +212,12 @@ async fn a_lost_manifest_is_replaced_only_where_no_volume_can_be_missing() {
     assert_eq!(open(&fixture).await.status().id, first);
 
     fs::rename(&fixture.root, fixture.root.with_extension("away")).unwrap();
-    assert!(try_open(&fixture).await.1.unwrap_err().contains("mount its volume"));
+    let (context, opened) = try_open(&fixture).await;
+    assert!(opened.unwrap_err().contains("mount its volume"));
     assert!(!fixture.root.exists());
     fs::remove_file(fixture.options.data_dir.join("archive-seen")).unwrap();
     fixture.clock.advance(Duration::from_secs(1));
+    assert_eq!(manifest::update(&context, CLUSTER, &|_| ()).await, Ok(true));
     assert_ne!(open(&fixture).await.status().id, first);
 
     fixture.plant(&layout::manifest(CLUSTER), br#"{"format": 2}"#);

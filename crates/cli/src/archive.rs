@@ -30,7 +30,9 @@ pub(super) async fn run(client: &Client, output: Output, command: &ArchiveComman
             let is_healthy = archive.error.is_none() && archive.corrupt_files.is_empty();
             Ok(if is_healthy { Exit::Ok } else { Exit::Unhealthy })
         }
-        ArchiveCommand::Adopt(args) => adopt(client, output, archive, args).await,
+        ArchiveCommand::Adopt(args) => {
+            adopt(client, output, archive, args, status.cluster == Some(args.cluster)).await
+        }
     }
 }
 
@@ -39,9 +41,17 @@ async fn adopt(
     output: Output,
     archive: &ArchiveStatus,
     args: &AdoptArgs,
+    is_own: bool,
 ) -> Result<Exit, Failure> {
     let cluster = args.cluster;
-    if !args.yes {
+    if !args.yes && is_own {
+        output::say(&format!(
+            "taskd: the cluster will use whatever the leader finds in {}, and lose the history that is not \
+             there. Make sure that the right volume is mounted on the leader.",
+            output::clean(&archive.url)
+        ));
+        bulk::confirm("replace the cluster's archive")?;
+    } else if !args.yes {
         output::say(&format!(
             "taskd: after adoption, this cluster permanently deletes the files of cluster {cluster} in {} when \
              they exceed archive.retention_age or archive.retention_bytes. Make sure that no other cluster \

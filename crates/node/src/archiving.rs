@@ -4,19 +4,24 @@ use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use archive::{Location, S3Settings};
 use audit::Audit;
+use client::net::Peers;
 use futures::future::BoxFuture;
 use node_config::EffectiveArchive;
-use proto::api::{ApiError, ApiErrorKind};
-use proto::archive::{Backlog, Batch, BatchId, Gap, OutputBacklog, OutputPiece};
+use proto::api::{ApiError, ApiErrorKind, Via};
+use proto::archive::{ArchiveStatus, Backlog, Batch, BatchId, Gap, Identity, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
-use proto::{AttemptId, ClusterId};
+use proto::{AttemptId, ClusterId, NodeId, TaskId};
 use runner::OutputCalls as _;
 
 use crate::config::{Config, Problem};
 use crate::node_state::StateWatch;
+
+/// The timeout for requesting the status of the leader's archive.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The location and the limits of the node's archive.
 #[derive(Debug)]
@@ -68,6 +73,9 @@ fn create_default(directory: &Path) -> io::Result<()> {
 pub(crate) struct Sources {
     pub(crate) node_state: StateWatch,
     pub(crate) audit: Audit,
+    pub(crate) node: NodeId,
+    /// Connections that no other component uses, because they run on the archive's thread.
+    pub(crate) peers: Peers,
 }
 
 impl Sources {
@@ -90,8 +98,28 @@ impl archive::Sources for Sources {
         Box::pin(async { self.dispatcher()?.archive_batch().await })
     }
 
-    fn batch_archived(&self, batch: BatchId) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async move { self.dispatcher()?.batch_archived(batch).await })
+    fn identify_archive(&self, identity: Identity) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move { self.dispatcher()?.identify_archive(identity).await })
+    }
+
+    fn leader_archive(&self) -> BoxFuture<'_, Option<ArchiveStatus>> {
+        Box::pin(async {
+            let view = self.node_state.view()?;
+            let leader = view.leader.as_ref().filter(|leader| leader.serving && leader.node != self.node)?;
+            let request = Box::pin(async {
+                let client = self.peers.api(&leader.address).await.ok()?;
+                client.status(tarpc::context::current(), Via::Peer).await.ok()?.ok()
+            });
+            let Ok(Some(status)) = tokio::time::timeout(LEADER_TIMEOUT, request).await else {
+                self.peers.forget(&leader.address);
+                return None;
+            };
+            Some(status.archive.map(|archive| *archive).unwrap_or_default())
+        })
+    }
+
+    fn batch_archived(&self, batch: BatchId, rejected: Vec<TaskId>) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move { self.dispatcher()?.batch_archived(batch, rejected).await })
     }
 
     fn output_backlog(&self) -> BoxFuture<'_, Option<OutputBacklog>> {

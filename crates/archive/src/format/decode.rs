@@ -7,7 +7,8 @@ use flate2::bufread::GzDecoder;
 use proto::archive::{FinishedTask, Gap};
 use proto::audit::AuditEntry;
 
-use super::{BLOCK_BYTES_MAX, OutputRow, output, task};
+use super::{BLOCK_BYTES_MAX, OutputRow, Rows, output, task};
+use crate::layout::Stream;
 
 /// The maximum number of rows in a block. A block can have more rows than taskd writes if a tool has recompressed the file.
 const BLOCK_ROWS_MAX: usize = 65_536;
@@ -42,6 +43,17 @@ pub(crate) fn texts(file: &[u8]) -> impl Iterator<Item = Result<(Range<u64>, Str
         is_done = text.is_err() || rest.is_empty();
         Some(text.map(|text| (start..(file.len() - rest.len()) as u64, text)))
     })
+}
+
+/// Returns all rows of a file.
+pub(crate) fn rows_of(stream: Stream, file: &[u8]) -> Result<Rows, Corrupt> {
+    let text = texts(file).map(|block| block.map(|(_, text)| text)).collect::<Result<String, _>>()?;
+    match stream {
+        Stream::Tasks => text.lines().map(read_task).collect::<Result<_, _>>().map(Rows::Tasks),
+        Stream::Output => text.lines().map(read_output).collect::<Result<_, _>>().map(Rows::Output),
+        Stream::Audit => text.lines().map(read_audit).collect::<Result<_, _>>().map(Rows::Audit),
+        Stream::Gaps => text.lines().map(read_gap).collect::<Result<_, _>>().map(Rows::Gaps),
+    }
 }
 
 /// Decompresses the bytes of exactly one block.

@@ -16,10 +16,11 @@ use bytes::Bytes;
 use proto::archive::{FinishedTask, Gap};
 use proto::audit::AuditEntry;
 
-pub(crate) use self::decode::{inflate, read_audit, read_gap, read_output, read_task, texts};
+pub(crate) use self::decode::{inflate, read_audit, read_gap, read_output, read_task, rows_of, texts};
 pub(crate) use self::encode::Encoder;
 pub(crate) use self::output::{OutputRow, trim_partial_character};
 pub(crate) use self::task::{Columns, is_bulk};
+use crate::layout::Stream;
 
 /// The maximum size of a file, in bytes. It is several times the size of the largest batch.
 pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -33,6 +34,37 @@ pub(crate) enum Rows {
     Output(Vec<OutputRow>),
     Audit(Vec<AuditEntry>),
     Gaps(Vec<Gap>),
+}
+
+impl Rows {
+    pub(crate) const fn stream(&self) -> Stream {
+        match self {
+            Self::Tasks(_) => Stream::Tasks,
+            Self::Output(_) => Stream::Output,
+            Self::Audit(_) => Stream::Audit,
+            Self::Gaps(_) => Stream::Gaps,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Tasks(rows) => rows.len(),
+            Self::Output(rows) => rows.len(),
+            Self::Audit(rows) => rows.len(),
+            Self::Gaps(rows) => rows.len(),
+        }
+    }
+
+    /// Removes and returns the second half.
+    pub(crate) fn split_half(&mut self) -> Self {
+        let middle = self.len() / 2;
+        match self {
+            Self::Tasks(rows) => Self::Tasks(rows.split_off(middle)),
+            Self::Output(rows) => Self::Output(rows.split_off(middle)),
+            Self::Audit(rows) => Self::Audit(rows.split_off(middle)),
+            Self::Gaps(rows) => Self::Gaps(rows.split_off(middle)),
+        }
+    }
 }
 
 /// A block of rows, which is stored as one gzip member of a file.

@@ -139,7 +139,7 @@ impl Index {
         }
         let text = match self.0.options.store.get_range(&block.name, block.range.clone()).await {
             Ok(bytes) => off_thread(move || format::inflate(&bytes).ok()).await?,
-            Err(error) if error.is_corrupt() => None,
+            Err(error) if error.is_corrupt() || error.is_unreadable() => None,
             Err(error) if error.is_not_found() => {
                 return self.remove(vec![block.name.clone()]).await.map(|()| None);
             }

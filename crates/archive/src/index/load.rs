@@ -19,7 +19,7 @@ const BACKGROUND_BYTES_MIN: u64 = 32 << 10;
 /// The number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 8;
 
-/// The number of unreadable files after which the storage is assumed to be unavailable. Fewer do not delay the other files.
+/// The number of failed downloads after which the storage is assumed to be unavailable. Fewer do not delay the other files.
 const FAILURES_MAX: usize = 8;
 
 /// Files that wait to be indexed.
@@ -60,18 +60,18 @@ impl Index {
             bytes += size.min(BATCH_BYTES_MAX);
             batch.push((name, size));
         }
-        let store = self.0.options.store.clone();
+        let index = self.clone();
         let download = move |(name, size): (FileName, u64)| {
-            let store = store.clone();
-            async move { (store.get(&name).await, name, size) }
+            let index = index.clone();
+            async move { (index.download(&name, size).await, name, size) }
         };
         let mut downloads = stream::iter(batch).map(download).buffer_unordered(DOWNLOADS_MAX);
         let mut files = Vec::new();
         while let Some((result, name, size)) = downloads.next().await {
             match result {
-                Ok(bytes) => files.push((name, bytes.len() as u64, Ok(bytes))),
+                Ok(Ok(bytes)) => files.push((name, bytes.len() as u64, Ok(bytes))),
                 Err(error) if error.is_not_found() => {}
-                Err(error) if error.is_corrupt() => files.push((name, size, Err(error.to_string()))),
+                Ok(Err(reason)) => files.push((name, size, Err(reason))),
                 Err(error) => queue.failures.push(error.into()),
             }
             if queue.failures.len() >= FAILURES_MAX {
@@ -81,18 +81,23 @@ impl Index {
         if files.is_empty() {
             return Ok(());
         }
+        let read: Vec<_> =
+            files.iter().filter(|(.., bytes)| bytes.is_ok()).map(|(name, ..)| name.clone()).collect();
         let index = self.clone();
         let parse_all = move || {
             let is_awaited = || bytes < BACKGROUND_BYTES_MIN || index.0.state.borrow().is_awaited();
             background::map(files, is_awaited, |(name, size, bytes)| parse(name, size, bytes))
         };
-        self.insert(off_thread(parse_all).await?).await
+        self.insert(off_thread(parse_all).await?).await?;
+        self.clear_unreadable(&read);
+        Ok(())
     }
 
     /// Indexes a file again, because its contents differ from what the index says. Fails with [`Error::Incomplete`] if the
     /// file is intact, since the caller has then missed its records.
     pub(super) async fn reload(&self, name: FileName) -> Result<(), Error> {
-        let mut queue = Queue { files: vec![(name.clone(), 0)], failures: Vec::new() };
+        let size = self.known(name.at_ms..name.at_ms + 1).await?.get(&name).map_or(0, |known| known.size);
+        let mut queue = Queue { files: vec![(name.clone(), size)], failures: Vec::new() };
         self.load(&mut queue).await?;
         queue.check()?;
         let known = self.known(name.at_ms..name.at_ms + 1).await?;

@@ -15,7 +15,7 @@
 //! | `database`, `update` | The SQLite file, and changes to its tables |
 //! | `search`, `catalog`, `rollups` | Queries for blocks, files and trends |
 //! | `blocks`, `revisions` | Reading records from the storage; tasks with several records |
-//! | `state`, `follow`, `load`, `background` | Synchronization with the storage |
+//! | `state`, `follow`, `load`, `unreadable`, `background` | Synchronization with the storage |
 
 mod background;
 mod blocks;
@@ -31,6 +31,7 @@ mod search;
 mod state;
 mod tally;
 mod terms;
+mod unreadable;
 mod update;
 
 use std::ops::Range;
@@ -112,7 +113,8 @@ impl Index {
 
     /// Keeps the index synchronized with the storage. Never returns.
     pub(crate) async fn follow(&self) {
-        Box::pin(follow::Follower::new(self.clone()).run()).await;
+        let following = Box::pin(follow::Follower::new(self.clone()).run());
+        futures::future::join(following, Box::pin(self.follow_unreadable())).await;
     }
 
     /// Indexes a file that this node has written. If that fails, the next query reads the file from the storage.
@@ -138,7 +140,8 @@ impl Index {
         (status.records, status.bytes, status.oldest_ms) = (*records, *bytes, *oldest_ms);
         (status.corrupt_files, status.gaps) = (corrupt_files.clone(), gaps.clone());
         status.unindexed_files = state.new_files.saturating_add(state.old_files);
-        if let Some(error) = state.error().filter(|_| status.error.is_none()) {
+        let unreadable = state.unreadable.values().next().map(|file| &file.error);
+        if let Some(error) = state.error().or(unreadable).filter(|_| status.error.is_none()) {
             (status.error, status.failing_since_ms) = (Some(error.to_string()), state.failing_since_ms);
         }
     }
@@ -156,6 +159,7 @@ impl Index {
     }
 
     async fn remove(&self, files: Vec<FileName>) -> Result<(), Error> {
+        self.clear_unreadable(&files);
         self.write(move |db| update::remove(db, &files)).await
     }
 

@@ -3,12 +3,15 @@
 //! A *catch-up* lists the newest files. A *reconciliation* compares all files, newest day first. Queries request a catch-up by taking
 //! a ticket, and one catch-up serves all tickets that were taken before it began.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::catalog::Summary;
+use super::unreadable::Unreadable;
 use super::{Error, Index, Scope};
+use crate::layout::FileName;
 
 /// The time for which a query waits for the synchronization.
 const WAIT_MAX: Duration = Duration::from_secs(4);
@@ -39,6 +42,7 @@ pub(super) struct State {
     pub(super) new_files: u64,
     /// A lower bound on the number of files that the current reconciliation has yet to index.
     pub(super) old_files: u64,
+    pub(super) unreadable: HashMap<FileName, Unreadable>,
     pub(super) summary: Summary,
 }
 
@@ -51,6 +55,7 @@ impl State {
     /// Discards all progress, because the database or the scope has changed.
     pub(super) fn restart(&mut self) {
         (self.is_open, self.indexed_since_ms) = (false, None);
+        self.unreadable.clear();
         self.generation += 1;
         self.require_catch_up();
     }

@@ -10,6 +10,7 @@ use proto::task::TaskState;
 use super::Queries;
 use crate::format;
 use crate::index::{Block, Error, Expression, Record, Search};
+use crate::layout::{FileName, Stream};
 
 const ID_DIGITS: usize = 32;
 const PREFIX_DIGITS_MIN: usize = 4;
@@ -34,11 +35,21 @@ impl Queries {
         };
         let id = if digits.len() == ID_DIGITS { Some(first) } else { self.expand(&digits, first).await? };
         let Some(id) = id else { return Ok(None) };
-        Ok(self.find_all(vec![id]).await?.pop().flatten())
+        Ok(self.search(&[id]).await?.remove(&id).map(|record| record.task))
     }
 
-    /// Returns the newest record of each task, in the order of `ids`.
+    /// Returns the newest record of each task, in the order of `ids`. Callers act on the result, so unlike [`Self::find`], it fails
+    /// if an unreadable file may contain a later outcome.
     pub(crate) async fn find_all(&self, ids: Vec<TaskId>) -> Result<Vec<Option<FinishedTask>>, ApiError> {
+        let found = self.search(&ids).await?;
+        let unsuccessful = found.values().filter(|record| record.task.task.state != TaskState::Succeeded);
+        if let Some(since_ms) = unsuccessful.map(|record| record.name.at_ms).min() {
+            self.index.check_readable(|name| has_tasks(name) && !name.is_bulk && name.at_ms > since_ms)?;
+        }
+        Ok(ids.iter().map(|id| found.get(id).map(|record| record.task.clone())).collect())
+    }
+
+    async fn search(&self, ids: &[TaskId]) -> Result<BTreeMap<TaskId, Record>, Error> {
         let refreshed = self.index.refresh().await;
         let since_ms = self.index.indexed_since_ms();
         let distinct: BTreeSet<TaskId> = ids.iter().copied().collect();
@@ -53,10 +64,15 @@ impl Queries {
         if !open.is_empty() {
             refreshed?;
             self.index.confirm().await?;
+            // A file can become readable or unreadable during the search.
+            let readable = self.index.check_readable(has_tasks);
             found.append(&mut self.newest(open).await?);
             self.index.check_unchanged(0)?;
+            if ids.iter().any(|id| !found.contains_key(id)) {
+                readable.and(self.index.check_readable(has_tasks))?;
+            }
         }
-        Ok(ids.iter().map(|id| found.get(id).map(|record| record.task.clone())).collect())
+        Ok(found)
     }
 
     async fn newest(&self, ids: Vec<TaskId>) -> Result<BTreeMap<TaskId, Record>, Error> {
@@ -71,7 +87,11 @@ impl Queries {
         if ids.is_empty() && !is_cut {
             refreshed?;
             self.index.confirm().await?;
+            let readable = self.index.check_readable(has_tasks);
             (ids, is_cut) = self.ids_with_prefix(digits, first).await?;
+            if ids.is_empty() {
+                readable.and(self.index.check_readable(has_tasks))?;
+            }
             self.index.check_unchanged(0)?;
         }
         let reason = match (ids.pop_first(), ids.pop_first()) {
@@ -105,6 +125,10 @@ impl Queries {
         }
         Ok((ids, is_cut))
     }
+}
+
+fn has_tasks(name: &FileName) -> bool {
+    name.stream == Stream::Tasks
 }
 
 /// Treats a search that has found the index damaged as a miss, which is repeated after the rebuild.

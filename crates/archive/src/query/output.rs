@@ -10,6 +10,7 @@ use proto::task::Attempt;
 use super::Queries;
 use crate::format::{self, OutputRow};
 use crate::index::{Author, Block, Error, Expression, Search};
+use crate::layout::{FileName, Stream, Writer};
 
 /// The size of a chunk, in bytes, as for output that a runner reads.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
@@ -19,6 +20,9 @@ const PIECES_MAX: u32 = 64;
 
 /// The number of times that a read is repeated because it has found files to be deleted or damaged.
 const REPEATS_MAX: usize = 16;
+
+/// The time by which a node's clock may be behind the leader's, in milliseconds.
+const CLOCK_SKEW_MS: u64 = 300_000;
 
 /// A chunk, and whether files that are not indexed yet could change it.
 #[derive(Debug)]
@@ -42,7 +46,16 @@ impl Queries {
             Ok(_) | Err(Error::Incomplete) => self.index.confirm().await?,
             Err(error) => return Err(error.into()),
         }
+        let writer = Writer::Node(record.node.clone());
+        let since_ms = record.assigned_ms.saturating_sub(CLOCK_SKEW_MS);
+        let is_relevant = |name: &FileName| {
+            name.stream == Stream::Output && name.writer == writer && name.at_ms >= since_ms
+        };
+        let readable = self.index.check_readable(is_relevant);
         let read = self.read_output(attempt, &record, offset, bytes_max).await?;
+        if read.as_ref().is_none_or(|read| !read.is_certain) {
+            readable.and(self.index.check_readable(is_relevant))?;
+        }
         self.index.check_unchanged(0)?;
         Ok(read.map(|read| read.chunk))
     }

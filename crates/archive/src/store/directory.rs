@@ -1,7 +1,7 @@
 //! The checks, listings and cleanup that only an archive in a directory needs.
 
 use std::fs::{self, DirBuilder, DirEntry};
-use std::io;
+use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use object_store::local::LocalFileSystem;
 use proto::ClusterId;
 
 use super::error::{Error, Kind};
-use super::{Access, Stored, push_bounded};
+use super::{Access, MANIFEST_BYTES_MAX, Stored, push_bounded};
 use crate::blocking::Blocking;
 use crate::layout::{self, DAY_MS, FileName, Stream};
 
@@ -27,8 +27,8 @@ const THREADS_MAX: usize = 4;
 #[derive(Debug)]
 pub(super) struct Directory {
     root: PathBuf,
-    /// The file whose absence shows that the volume is not mounted.
-    required: Mutex<Option<PathBuf>>,
+    /// The manifest and the ID in it, which show that the volume is mounted.
+    required: Mutex<Option<(PathBuf, String)>>,
     blocking: Blocking,
 }
 
@@ -37,8 +37,9 @@ impl Directory {
         Self { root, required: Mutex::default(), blocking: Blocking::new(THREADS_MAX) }
     }
 
-    pub(super) fn require(&self, path: String) {
-        *self.required.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.root.join(path));
+    pub(super) fn require(&self, path: String, id: &str) {
+        *self.required.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((self.root.join(path), id.to_owned()));
     }
 
     /// Creates the directories of the archive and of `cluster`. Only the daemon's user can access new ones.
@@ -132,11 +133,11 @@ impl Directory {
     ) -> Result<T, Error> {
         let root = self.root.clone();
         let required = self.required.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let checked = move || match required.filter(|_| !matches!(access, Access::Manifest)) {
-            Some(path) if !path.try_exists()? => {
-                Err(Error::other(format!("{} has disappeared", path.display())))
+        let checked = move || {
+            if let Some((path, id)) = required.filter(|_| !matches!(access, Access::Manifest)) {
+                check_manifest(&path, &id)?;
             }
-            _ => work(&root),
+            work(&root)
         };
         self.blocking.run(checked).await
     }
@@ -145,7 +146,7 @@ impl Directory {
 /// Fails if the manifest is missing or has another ID. A corrupt one passes, because the leader repairs it.
 fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
     let changed = |how: &str| Error::other(format!("{} has {how}", path.display()));
-    let file = if_exists(fs::File::open(path))?.ok_or_else(|| changed("disappeared"))?;
+    let file = unless_missing(fs::File::open(path))?.ok_or_else(|| changed("disappeared"))?;
     let mut bytes = Vec::new();
     file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
     let manifest: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use nix::libc;
+
 /// The maximum length of the storage's own part of a message, in bytes.
 const CAUSE_BYTES_MAX: usize = 400;
 
@@ -14,8 +16,14 @@ pub(super) enum Kind {
     Exists,
     /// The storage cannot make a write conditional on the name being unused.
     Unsupported,
-    /// The server has rejected the credentials.
+    /// The server has rejected the credentials, or this request.
     Denied,
+    /// The upload exceeds a size limit of the storage or of a proxy.
+    TooLarge,
+    /// The storage has reported an error that may concern only this file.
+    Faulty,
+    /// The upload has failed without a stated reason, and the server has confirmed that the file does not exist.
+    Aborted,
     Other,
 }
 
@@ -47,6 +55,29 @@ impl Error {
         self.kind == Kind::Corrupt
     }
 
+    /// Returns `true` if the storage has declined an upload, so that the file was certainly not created.
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(self.kind, Kind::Denied | Kind::TooLarge | Kind::Aborted)
+    }
+
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.kind == Kind::Aborted
+    }
+
+    /// Returns `true` after status 500 or a failed connection. After a gateway's error, the request may still be running.
+    pub(super) fn may_be_aborted(&self) -> bool {
+        self.kind == Kind::Faulty || (self.kind == Kind::Other && !self.message.starts_with("HTTP"))
+    }
+
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.kind == Kind::TooLarge
+    }
+
+    /// Returns `true` if the storage has responded to a read, and may still serve other files.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self.kind, Kind::Denied | Kind::Faulty)
+    }
+
     pub(super) fn during(self, verb: &str, path: &str) -> Self {
         Self { message: format!("cannot {verb} {path}: {}", self.message), ..self }
     }
@@ -67,17 +98,20 @@ impl From<object_store::Error> for Error {
         // The client does not export the types that hold the status of a response.
         let cause = summarize(&root.to_string());
         let has_status = |codes: &[&str]| codes.iter().any(|code| cause.starts_with(&format!("HTTP {code}")));
-        let cannot_link = root
-            .downcast_ref::<std::io::Error>()
-            .and_then(std::io::Error::raw_os_error)
-            .is_some_and(|code| [nix::libc::EPERM, nix::libc::EOPNOTSUPP, nix::libc::ENOSYS].contains(&code));
+        let errno = root.downcast_ref::<std::io::Error>().and_then(std::io::Error::raw_os_error);
+        let has_errno = |codes: &[i32]| errno.is_some_and(|code| codes.contains(&code));
+        let cannot_link = has_errno(&[libc::EPERM, libc::EOPNOTSUPP, libc::ENOSYS]);
         let kind = match error {
             object_store::Error::NotFound { .. } if !cause.contains("NoSuchBucket") => Kind::NotFound,
             object_store::Error::AlreadyExists { .. } => Kind::Exists,
             _ if has_status(&["416"]) || cause.starts_with("Wanted range starting at") => Kind::Corrupt,
             _ if has_status(&["501"]) || cause.contains("NotImplemented") || cannot_link => Kind::Unsupported,
+            _ if has_status(&["413"]) || cause.contains("EntityTooLarge") || has_errno(&[libc::EFBIG]) => {
+                Kind::TooLarge
+            }
+            _ if has_status(&["500"]) || has_errno(&[libc::EACCES, libc::EIO]) => Kind::Faulty,
             // Amazon S3 reports an expired token with 400.
-            _ if has_status(&["400", "401", "403"]) => Kind::Denied,
+            _ if has_status(&["400", "401", "403", "406", "415", "422", "451"]) => Kind::Denied,
             _ => Kind::Other,
         };
         // rustls reports this for a response in plain HTTP.

@@ -83,11 +83,11 @@ impl Store {
         }))
     }
 
-    /// Makes all operations on a directory's data files fail while the manifest of `cluster` is missing. Otherwise, an unmounted
+    /// Makes all operations on a directory's data files fail unless the manifest of `cluster` has this ID. Otherwise, an unmounted
     /// volume would appear as an empty archive.
-    pub(crate) fn require_manifest(&self, cluster: ClusterId) {
+    pub(crate) fn require_manifest(&self, cluster: ClusterId, id: &str) {
         if let Backend::Directory(directory) = &*self.0 {
-            directory.require(layout::manifest(cluster));
+            directory.require(layout::manifest(cluster), id);
         }
     }
 
@@ -97,22 +97,42 @@ impl Store {
         let within = TIMEOUT + Duration::from_secs(length / UPLOAD_RATE_MIN);
         self.run("write", &path, within, async {
             let (objects, key) = self.open(&path, Access::Upload(length)).await?;
-            let created = objects.put_opts(&key, bytes.clone().into(), PutMode::Create.into()).await;
-            match created.map_err(Error::from) {
-                Ok(_) => Ok(Put::Created),
+            let put = match self.write(&*objects, &key, bytes.clone(), PutMode::Create).await {
+                Ok(()) => Ok(Put::Created),
                 // A conflict with another request does not prove that the file exists.
                 Err(error) if matches!(error.kind, Kind::Exists | Kind::Unsupported) => {
                     if exists(&*objects, &key).await? {
                         Ok(Put::Existed)
                     } else if error.kind == Kind::Unsupported {
-                        objects.put(&key, bytes.into()).await?;
+                        self.write(&*objects, &key, bytes, PutMode::Overwrite).await?;
                         Ok(Put::Created)
                     } else {
                         Err(error)
                     }
                 }
+                // Some proxies close the connection when a request is too large.
+                Err(error) if matches!(*self.0, Backend::Bucket(_)) && error.may_be_aborted() => {
+                    let is_absent = exists(&*objects, &key).await == Ok(false);
+                    Err(if is_absent { Error::new(Kind::Aborted, error) } else { error })
+                }
                 Err(error) => Err(error),
-            }
+            }?;
+            // The volume may have been unmounted since the first check.
+            self.open(&path, Access::Data).await.map(|_| put)
+        })
+        .await
+    }
+
+    /// Checks that the storage accepts a file of this size in the directory of `name`, by writing and deleting one.
+    pub(crate) async fn rehearse(&self, name: &FileName, length: usize) -> Result<(), Error> {
+        let day = format!("{}/{}", layout::directory(name.cluster, name.stream), layout::day(name.at_ms));
+        let within = TIMEOUT + Duration::from_secs(length as u64 / UPLOAD_RATE_MIN);
+        self.run("write to", &day, within, async {
+            let (objects, key) = self.open(&format!("{day}/probe"), Access::Upload(length as u64)).await?;
+            self.write(&*objects, &key, vec![0_u8; length].into(), PutMode::Overwrite).await?;
+            // Readers ignore the file if it remains.
+            let _ = objects.delete(&key).await;
+            Ok(())
         })
         .await
     }
@@ -217,8 +237,7 @@ impl Store {
                 directory.create(cluster).await?;
             }
             let (objects, key) = self.open(&path, Access::Manifest).await?;
-            objects.put(&key, bytes.into()).await?;
-            Ok(())
+            self.write(&*objects, &key, bytes, PutMode::Overwrite).await
         })
         .await
     }
@@ -243,6 +262,27 @@ impl Store {
         let mut names = self.run("list", shown, READ_TIMEOUT, listing).await?;
         names.sort();
         Ok(names)
+    }
+
+    /// Uploads an object. Object Lock requires a checksum that some other servers reject, so a bucket is tried both ways.
+    async fn write(
+        &self,
+        objects: &dyn ObjectStore,
+        key: &Path,
+        bytes: Bytes,
+        mode: PutMode,
+    ) -> Result<(), Error> {
+        let Err(error) = objects.put_opts(key, bytes.clone().into(), mode.clone().into()).await else {
+            return Ok(());
+        };
+        let error = Error::from(error);
+        if let Backend::Bucket(s3) = &*self.0
+            && (error.kind == Kind::Denied || (error.kind == Kind::Unsupported && mode == PutMode::Overwrite))
+        {
+            let retried = s3.put_toggling_checksums(key, bytes, mode).await;
+            return retried.map_err(|second| if second.kind == Kind::Denied { error } else { second });
+        }
+        Err(error)
     }
 
     async fn read(

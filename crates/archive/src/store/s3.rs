@@ -1,14 +1,13 @@
 //! The client for a bucket.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lifecycle::Mutex;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
-use object_store::{ObjectStore, RetryConfig, StaticCredentialProvider};
+use object_store::{ObjectStore, PutMode, RetryConfig, StaticCredentialProvider};
 
 use super::http::Connector;
 use super::{Error, credentials};
@@ -29,12 +28,18 @@ const INSTANCE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
 pub(super) struct S3 {
     bucket: Bucket,
     client: Mutex<Option<Arc<dyn ObjectStore>>>,
+    sends_checksums: AtomicBool,
     blocking: Blocking,
 }
 
 impl S3 {
     pub(super) fn new(bucket: Bucket) -> Self {
-        Self { bucket, client: Mutex::default(), blocking: Blocking::new(1) }
+        Self {
+            bucket,
+            client: Mutex::default(),
+            sends_checksums: AtomicBool::new(true),
+            blocking: Blocking::new(1),
+        }
     }
 
     /// Returns the client. Creating it reads the credentials and the certificate authorities.
@@ -44,7 +49,7 @@ impl S3 {
         }
         let (bucket, sends_checksums) = (self.bucket.clone(), self.sends_checksums.load(Ordering::Relaxed));
         let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
-        Ok(Arc::clone(self.client.lock().get_or_insert(client)))
+        Ok(Arc::clone(self.client().get_or_insert(client)))
     }
 
     /// Uploads an object with the opposite setting for checksums, and keeps that setting if the upload succeeds.
@@ -58,7 +63,7 @@ impl S3 {
         let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
         client.put_opts(key, bytes.into(), mode.into()).await?;
         self.sends_checksums.store(sends_checksums, Ordering::Relaxed);
-        *self.client.lock() = Some(client);
+        *self.client() = Some(client);
         Ok(())
     }
 
@@ -78,16 +83,41 @@ impl S3 {
     }
 }
 
-fn build(Bucket { name, settings, .. }: &Bucket) -> Result<Arc<dyn ObjectStore>, Error> {
+/// Returns the configured region, or else the one from the environment.
+pub(super) fn region(
+    configured: Option<&str>,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<String, Error> {
+    if let Some(region) = configured {
+        return Ok(region.to_owned());
+    }
+    for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
+        if let Some(region) = variable(name).filter(|region| !region.is_empty()) {
+            // The region becomes a part of the host name.
+            let is_valid = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+            let invalid = || Error::other(format!("invalid {name}: expected a name such as eu-west-1"));
+            return is_valid.then_some(region).ok_or_else(invalid);
+        }
+    }
+    Ok("us-east-1".to_owned())
+}
+
+fn build(
+    Bucket { name, settings, .. }: &Bucket,
+    sends_checksums: bool,
+) -> Result<Arc<dyn ObjectStore>, Error> {
     // The callers repeat failed operations. These retries only hide a stale connection or a brief overload.
     let retry =
         RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(3), ..RetryConfig::default() };
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(name)
-        .with_region(settings.region.as_deref().unwrap_or("us-east-1"))
+        .with_region(region(settings.region.as_deref(), |name| std::env::var(name).ok())?)
         .with_retry(retry)
         // Not every server implements the deletion of several objects.
         .with_disable_bulk_delete(true);
+    if sends_checksums {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     match credentials::load(settings.credentials_file.as_deref())? {
         Some(key) => builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(key))),
         None if settings.instance_credentials => {

@@ -12,7 +12,7 @@ async fn open(fixture: &Fixture) -> Store {
     assert_eq!(store.manifest(CLUSTER).await, Ok(None));
     assert!(!fixture.root.exists(), "reading creates nothing");
     store.put_manifest(CLUSTER, Bytes::from_static(b"{}")).await.unwrap();
-    store.require_manifest(CLUSTER);
+    store.require_manifest(CLUSTER, "a");
     store
 }
 
@@ -105,4 +105,19 @@ async fn the_responses_of_a_bucket_are_interpreted() {
     assert!(heads[0].contains("Credential=OLD/") && heads[1].contains("Credential=NEW/"), "{heads:?}");
     assert!(heads[3].starts_with(&format!("PUT /logs/taskd/{name} ")), "{}", heads[3]);
     assert_eq!([3, 9].map(|index| heads[index].contains("if-none-match: *")), [true, false]);
+}
+
+#[test]
+fn the_region_defaults_to_that_of_the_environment() {
+    let rows = [
+        (Some("auto"), "eu-west-1", "", Some("auto")),
+        (None, "eu-west-1", "ap-south-1", Some("eu-west-1")),
+        (None, "", "ap-south-1", Some("ap-south-1")),
+        (None, "", "", Some("us-east-1")),
+        (None, "eu west/1", "", None),
+    ];
+    for (configured, region, default, expected) in rows {
+        let variable = |name: &str| Some(if name == "AWS_REGION" { region } else { default }.to_owned());
+        assert_eq!(s3::region(configured, variable).ok().as_deref(), expected);
+    }
 }

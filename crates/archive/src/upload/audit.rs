@@ -1,7 +1,7 @@
 //! Uploads this node's audit log.
 //!
 //! The name and the range of each file are saved before it is uploaded. After a crash, the same entries are uploaded under the
-//! same name, so they cannot appear twice.
+//! same name, so they cannot appear twice. Only the parts of a rejected file can repeat entries, which queries then merge.
 
 use std::{fs, io};
 
@@ -11,7 +11,8 @@ use proto::audit::AuditEntry;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{Upload, next_time, within};
+use super::parts::Parts;
+use super::{Upload, decode, next_time, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::Rows;
 use crate::health::Activity;
@@ -50,6 +51,10 @@ struct Pending {
 pub(crate) struct AuditUploader {
     /// The saved position. It is not set before it has been loaded, or while it is being saved.
     position: Option<Position>,
+    /// The remaining entries of the pending file, if it was rejected.
+    parts: Parts,
+    /// The time in the name of the latest part, in Unix milliseconds.
+    part_ms: u64,
 }
 
 impl AuditUploader {
@@ -99,7 +104,18 @@ impl AuditUploader {
             (entries, pending)
         };
         let is_more = is_resumed || entries.len() >= FULL_ENTRIES;
-        write(context, [pending.cluster, cluster], at_ms, entries).await?;
+        if self.parts.stream().is_none() {
+            self.part_ms = at_ms;
+            write(context, [pending.cluster, cluster], at_ms, entries, &mut self.parts).await?;
+        }
+        while let Some(stream) = self.parts.stream() {
+            self.part_ms = next_time(context, self.part_ms);
+            at_ms = self.part_ms;
+            let writer = Writer::Node(context.options.node.clone());
+            let name = FileName { cluster, stream, at_ms, writer, is_bulk: false };
+            // A skipped entry remains in the node's own log.
+            Box::pin(self.parts.step(context, name)).await?;
+        }
         self.save(context, Position { cursor: pending.end, at_ms, pending: None }).await?;
         Ok(is_more)
     }
@@ -118,12 +134,14 @@ impl AuditUploader {
     }
 }
 
-/// Stores the entries under the current cluster ID, unless they were stored under the ID at the time of the first attempt.
+/// Stores the entries under the current cluster ID, unless they were stored under the ID at the time of the first attempt. Adds them
+/// to `parts` if the file is rejected.
 async fn write(
     context: &Context,
     [first, current]: [ClusterId; 2],
     at_ms: u64,
     entries: Vec<AuditEntry>,
+    parts: &mut Parts,
 ) -> Result<(), Error> {
     let writer = Writer::Node(context.options.node.clone());
     let name = FileName { cluster: first, stream: Stream::Audit, at_ms, writer, is_bulk: false };
@@ -131,7 +149,14 @@ async fn write(
         return Ok(());
     }
     let name = FileName { cluster: current, ..name };
-    Upload::encode(context, name, Rows::Audit(entries)).await?.store(context).await.map(drop)
+    let mut upload = Upload::encode(context, name, Rows::Audit(entries)).await?;
+    match upload.store(context).await {
+        Err(error) if error.is_rejected() => {
+            parts.add(decode(context, Stream::Audit, upload.bytes).await?);
+            Ok(())
+        }
+        stored => stored.map(drop),
+    }
 }
 
 async fn read<T>(reading: impl Future<Output = io::Result<T>>) -> Result<T, Error> {

@@ -2,6 +2,7 @@
 
 mod audit;
 mod output;
+mod parts;
 pub(crate) mod tasks;
 
 use std::ops::Range;
@@ -12,9 +13,9 @@ use tokio::time::timeout;
 pub(crate) use self::audit::AuditUploader;
 pub(crate) use self::output::OutputUploader;
 use crate::context::{Context, SOURCE_TIMEOUT};
-use crate::format::{Encoded, Encoder, Rows};
+use crate::format::{self, Encoded, Encoder, Rows};
 use crate::index;
-use crate::layout::{DAY_MS, FileName};
+use crate::layout::{DAY_MS, FileName, Stream};
 use crate::store::{Error, Put};
 
 /// An encoded file that has yet to be stored.
@@ -51,6 +52,12 @@ impl Upload {
         context.index.invalidate();
         Ok(put)
     }
+}
+
+/// Decodes a file on another thread.
+async fn decode(context: &Context, stream: Stream, file: Bytes) -> Result<Rows, Error> {
+    let decode = move || format::rows_of(stream, &file).map_err(Error::other);
+    within("decoding", context.blocking.run(decode)).await?
 }
 
 /// Returns the time for the name of a node's next file. It is later than `last_ms`, so that names are unique, unless `last_ms` came

@@ -7,7 +7,8 @@ use proto::archive::{Gap, OutputBacklog};
 use proto::{AttemptId, ClusterId};
 use tokio::time::{Instant, sleep};
 
-use super::{Upload, next_time, within};
+use super::parts::{Parts, Step};
+use super::{Upload, decode, next_time, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::{self, OutputRow, Rows};
 use crate::health::Activity;
@@ -26,6 +27,11 @@ const RENAME_AFTER_MS: u64 = 20_000;
 #[derive(Debug, Default)]
 pub(crate) struct OutputUploader {
     pending: VecDeque<Upload>,
+    /// The remaining rows of a rejected file, and whether it was a bulk file.
+    parts: Parts,
+    are_parts_bulk: bool,
+    /// The last attempt that was counted in a gap because the storage rejected its output.
+    skipped: Option<AttemptId>,
     /// The output to confirm when `pending` is empty.
     ends: Vec<(AttemptId, u64, bool)>,
     /// The gap that the runner has reported, until it is encoded.
@@ -66,8 +72,9 @@ impl OutputUploader {
 
     /// Completes an interrupted upload, or else performs a new one. Returns `true` if more output may be waiting.
     async fn flush(&mut self, context: &Context, cluster: ClusterId) -> Result<bool, Error> {
-        let is_resumed = !self.pending.is_empty() || !self.ends.is_empty();
+        let is_resumed = !self.pending.is_empty() || !self.ends.is_empty() || self.parts.stream().is_some();
         let is_more = is_resumed || self.collect(context, cluster).await?;
+        self.store_parts(context, cluster).await?;
         while let Some(upload) = self.pending.front_mut() {
             if upload.name.stream == Stream::Output
                 && context.now_ms().saturating_sub(upload.name.at_ms) >= RENAME_AFTER_MS
@@ -76,14 +83,39 @@ impl OutputUploader {
                 self.last_ms = next_time(context, self.last_ms);
                 upload.name.at_ms = self.last_ms;
             }
-            upload.store(context).await?;
+            match upload.store(context).await {
+                Ok(_) => {}
+                Err(error) if error.is_rejected() => {
+                    self.parts.add(decode(context, upload.name.stream, upload.bytes.clone()).await?);
+                    self.are_parts_bulk = upload.name.is_bulk;
+                }
+                Err(error) => return Err(error),
+            }
             self.pending.pop_front();
+            self.store_parts(context, cluster).await?;
         }
         if !self.ends.is_empty() {
             within("confirming output", context.options.sources.output_archived(self.ends.clone())).await?;
             self.ends.clear();
         }
         Ok(is_more)
+    }
+
+    /// Stores the rows of a rejected file, and a gap for those that are skipped.
+    async fn store_parts(&mut self, context: &Context, cluster: ClusterId) -> Result<(), Error> {
+        while let Some(stream) = self.parts.stream() {
+            self.last_ms = next_time(context, self.last_ms);
+            let (at_ms, writer) = (self.last_ms, Writer::Node(context.options.node.clone()));
+            let is_bulk = self.are_parts_bulk && stream == Stream::Output;
+            let name = FileName { cluster, stream, at_ms, writer, is_bulk };
+            if let Some(Step::Skipped(Rows::Output(rows))) = Box::pin(self.parts.step(context, name)).await?
+                && let Some(row) = rows.first()
+                && self.skipped.replace(row.attempt) != Some(row.attempt)
+            {
+                self.parts.add(Rows::Gaps(vec![proto::archive::gap(0, 1, at_ms..=at_ms)]));
+            }
+        }
+        Ok(())
     }
 
     /// Encodes the next files. Returns `true` if they are full.

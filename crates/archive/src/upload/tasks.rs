@@ -1,17 +1,20 @@
 //! Uploads the leader's finished tasks and its gaps.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::ClusterId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::Batch;
+use proto::{ClusterId, TaskId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Upload;
+use super::parts::{Parts, Step};
+use super::{Upload, decode};
 use crate::context::{Context, POLL_INTERVAL, ask};
 use crate::format::{self, Rows};
 use crate::health::Activity;
 use crate::layout::{FileName, Stream, Writer};
+use crate::manifest;
 use crate::store::{Error, Put};
 
 /// Keeps the backlog current, even while an upload hangs. Never returns.
@@ -81,11 +84,15 @@ pub(crate) async fn flush(context: &Context, cluster: ClusterId) -> Result<bool,
     }
     let sources = &context.options.sources;
     let _ = context.poll_backlog().await;
+    // A bucket accepts uploads even after it has been emptied.
+    if !manifest::update(context, cluster, &|_| ()).await? {
+        return Ok(false);
+    }
     let waiting = context.backlog.borrow().as_ref().map_or(0, |backlog| backlog.tasks);
     let Some(batch) = unless_deposed(ask(sources.archive_batch()).await)?.flatten() else { return Ok(false) };
     let (id, is_more) = (batch.id, batch.is_repeated || (1..waiting).contains(&(batch.tasks.len() as u64)));
-    write(context, cluster, batch).await?;
-    let is_confirmed = unless_deposed(ask(sources.batch_archived(id)).await)?.is_some();
+    let rejected = Box::pin(write(context, cluster, batch)).await?;
+    let is_confirmed = unless_deposed(ask(sources.batch_archived(id, rejected)).await)?.is_some();
     let _ = context.poll_backlog().await;
     Ok(is_confirmed && is_more)
 }
@@ -99,27 +106,92 @@ fn unless_deposed<T>(result: Result<T, ApiError>) -> Result<Option<T>, Error> {
     }
 }
 
-async fn write(context: &Context, cluster: ClusterId, batch: Batch) -> Result<(), Error> {
+/// Stores a batch, and returns the tasks that the storage rejects.
+async fn write(context: &Context, cluster: ClusterId, batch: Batch) -> Result<Vec<TaskId>, Error> {
     let Batch { id, is_repeated, tasks: mut bulk, gap } = batch;
     let others: Vec<_> = bulk.extract_if(.., |task| !format::is_bulk(task)).collect();
     let files = [
-        (Stream::Tasks, false, others.len(), Rows::Tasks(others)),
-        (Stream::Tasks, true, bulk.len(), Rows::Tasks(bulk)),
-        (Stream::Gaps, false, usize::from(gap.is_some()), Rows::Gaps(gap.into_iter().collect())),
+        (false, Rows::Tasks(others)),
+        (true, Rows::Tasks(bulk)),
+        (false, Rows::Gaps(gap.into_iter().collect())),
     ];
-    for (stream, is_bulk, count, rows) in files {
+    let mut rejected = Vec::new();
+    for (is_bulk, mut rows) in files {
+        let (stream, count) = (rows.stream(), rows.len());
         let name = FileName { cluster, stream, at_ms: id.at_ms, writer: Writer::Leader(id.epoch), is_bulk };
         if count == 0 || (is_repeated && context.store.exists(&name).await?) {
             continue;
         }
-        let put = Upload::encode(context, name, rows).await?.store(context).await?;
-        if stream == Stream::Tasks && put == Put::Created {
-            context.options.metrics.tasks.inc_by(count as u64);
+        let stored_parts = if is_repeated { remove_stored(context, &name, &mut rows).await? } else { 0 };
+        if stored_parts == 0 {
+            let mut upload = Upload::encode(context, name.clone(), rows).await?;
+            match upload.store(context).await {
+                Err(error) if error.is_rejected() => rows = decode(context, stream, upload.bytes).await?,
+                put => {
+                    if put? == Put::Created && stream == Stream::Tasks {
+                        context.options.metrics.tasks.inc_by(count as u64);
+                    }
+                    continue;
+                }
+            }
         }
+        rejected.extend(write_parts(context, &name, stored_parts + 1, rows).await?);
     }
     if is_repeated {
         // The index has to read the files of the earlier attempt before retention purges their tasks.
         context.index.invalidate();
     }
-    Ok(())
+    Ok(rejected)
+}
+
+/// Removes the rows that earlier attempts have stored in parts of the file `name`. Returns the number of these parts.
+async fn remove_stored(context: &Context, name: &FileName, rows: &mut Rows) -> Result<u64, Error> {
+    let mut count = 0;
+    while context.store.exists(&name.part(count + 1)).await? {
+        count += 1;
+        let Rows::Tasks(tasks) = &mut *rows else {
+            // A batch has only one gap.
+            *rows = Rows::Gaps(Vec::new());
+            break;
+        };
+        // The tasks of an unreadable or corrupt part are stored again.
+        let file = match context.store.get(&name.part(count)).await {
+            Err(error) if error.is_unreadable() => continue,
+            file => file?,
+        };
+        if let Ok(stored) = decode(context, Stream::Tasks, file).await {
+            let stored = ids(&stored);
+            tasks.retain(|one| !stored.contains(&one.task.id));
+        }
+    }
+    Ok(count)
+}
+
+/// Stores the rows of the rejected file `name` in consecutive parts from `number` on. Returns the tasks that were skipped.
+async fn write_parts(
+    context: &Context,
+    name: &FileName,
+    mut number: u64,
+    rows: Rows,
+) -> Result<Vec<TaskId>, Error> {
+    let (mut parts, mut skipped) = (Parts::default(), Vec::new());
+    parts.add(rows);
+    while let Some(step) = Box::pin(parts.step(context, name.part(number))).await? {
+        match step {
+            Step::Stored(count) => {
+                number += 1;
+                if name.stream == Stream::Tasks {
+                    context.options.metrics.tasks.inc_by(count as u64);
+                }
+            }
+            Step::Split => {}
+            Step::Skipped(rows) => skipped.extend(ids(&rows)),
+        }
+    }
+    Ok(skipped)
+}
+
+fn ids(rows: &Rows) -> BTreeSet<TaskId> {
+    let Rows::Tasks(tasks) = rows else { return BTreeSet::new() };
+    tasks.iter().map(|one| one.task.id).collect()
 }

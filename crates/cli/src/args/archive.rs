@@ -43,6 +43,9 @@ A restored cluster reads the files of its predecessor, but does not delete them.
 After adoption, archive.retention_age and archive.retention_bytes apply to these
 files too. Adoption cannot be undone. Do not adopt a cluster that still runs.
 
+If this cluster's archive is lost, pass its own ID to continue with whatever the
+leader finds at archive.url, including an empty directory or bucket.
+
 The command requires the operator role and prompts for confirmation; without a
 terminal, --yes is required.
 
@@ -53,7 +56,7 @@ With -o json (stable: fields may be added, but are never renamed or removed):
 
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArgs {
-    /// ID of the earlier cluster
+    /// ID of the earlier cluster, or of this cluster to replace its lost archive
     #[arg(value_name = "CLUSTER_ID")]
     pub(crate) cluster: ClusterId,
     /// Skip the confirmation prompt

@@ -2,7 +2,7 @@
 
 use proto::TaskId;
 use proto::api::ApiError;
-use proto::archive::{Backlog, Batch, BatchId};
+use proto::archive::{Backlog, Batch, BatchId, Identity};
 
 use super::{Handle, immediately};
 use crate::driver::Class;
@@ -28,14 +28,22 @@ impl Handle {
         }
     }
 
-    /// Confirms that all files of a batch are stored durably. Repeating the call is safe.
+    /// Commits the identity of the archive that later leaders must find at its location.
+    ///
+    /// # Errors
+    /// See [`archive_batch`](Self::archive_batch).
+    pub async fn identify_archive(&self, identity: Identity) -> Result<(), ApiError> {
+        self.change(move |driver, _| driver.core.engine.identify_archive(identity)).await
+    }
+
+    /// Confirms that a batch is stored durably, except for the `rejected` tasks, which become a gap. Repeating the call is safe.
     ///
     /// # Errors
     /// Fails if this node is not the leader.
-    pub async fn batch_archived(&self, id: BatchId) -> Result<(), ApiError> {
+    pub async fn batch_archived(&self, id: BatchId, rejected: Vec<TaskId>) -> Result<(), ApiError> {
         self.execute(Class::Any, immediately, move |driver, now| {
             // If this change is lost, the next leader repeats the batch.
-            driver.core.engine.batch_archived(now, id);
+            driver.core.engine.batch_archived(now, id, &rejected);
             Ok(())
         })
         .await

@@ -34,7 +34,7 @@ async fn a_batch_is_committed_before_it_is_returned_and_repeated_until_it_is_con
     tokio::time::sleep(Duration::from_secs(40)).await;
     let second = term.handle.archive_batch().await.expect("leads").expect("unconfirmed");
     assert_eq!((second.id, second.is_repeated, &second.tasks), (first.id, true, &first.tasks));
-    term.handle.batch_archived(first.id).await.expect("leads");
+    term.handle.batch_archived(first.id, Vec::new()).await.expect("leads");
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(term.handle.retained(vec![id]).await, Ok(vec![false]));
     assert_eq!(term.handle.archive_batch().await, Ok(None));

@@ -32,7 +32,7 @@ async fn purged(handle: &Handle, id: TaskId) {
 async fn cancel_and_archive(handle: &Handle, id: TaskId) -> proto::archive::FinishedTask {
     handle.cancel(id.to_string()).await.expect("cancelled");
     let mut batch = handle.archive_batch().await.expect("leads").expect("one task");
-    handle.batch_archived(batch.id).await.expect("leads");
+    handle.batch_archived(batch.id, Vec::new()).await.expect("leads");
     purged(handle, id).await;
     batch.tasks.remove(0)
 }

@@ -53,6 +53,12 @@ impl Resources {
             sources: Arc::new(archiving::Sources {
                 node_state: node_state.clone(),
                 audit: self.audit.audit(),
+                node: self.config.node.id.clone(),
+                peers: Peers::new(
+                    self.encryption.network(),
+                    self.net_identity.clone(),
+                    archiving::LEADER_TIMEOUT,
+                ),
             }),
             clock: Arc::clone(&self.clock),
             rng_seed,

@@ -2,8 +2,8 @@
 
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::archive::{Backlog, BatchId};
-use proto::level;
+use proto::archive::{Backlog, BatchId, Identity};
+use proto::{TaskId, level};
 use task_store::Selection;
 
 use super::Engine;
@@ -37,8 +37,19 @@ impl Engine {
         self.db.archive_backlog().ok_or_else(missing)
     }
 
-    /// Records that a batch is in the archive.
-    pub fn batch_archived(&mut self, now: Now, id: BatchId) {
+    /// Records the archive that later leaders must find at its location.
+    ///
+    /// # Errors
+    /// See [`archive_backlog`](Self::archive_backlog).
+    pub fn identify_archive(&mut self, identity: Identity) -> Result<(), ApiError> {
+        self.archive_backlog()?;
+        self.db.identify_archive(identity);
+        Ok(())
+    }
+
+    /// Records that a batch is in the archive, except for the `rejected` tasks, which become a gap.
+    pub fn batch_archived(&mut self, now: Now, id: BatchId, rejected: &[TaskId]) {
+        self.db.exclude_from_batch(id, rejected);
         self.archive_grace.archived(now.at);
         self.db.confirm_batch(id);
     }

@@ -235,3 +235,21 @@ fn only_gaps_from_before_the_upgrade_cover_all_earlier_failures() {
     let covers = |ms| cluster.db.precedes_untracked_gap(&archived, &[proto::archive::gap(1, 0, ms..=ms)]);
     assert_eq!([upgrade_ms - 20, upgrade_ms - 5, upgrade_ms + 5].map(covers), [false, true, false]);
 }
+
+#[test]
+fn a_task_that_the_storage_rejects_becomes_a_gap_and_can_be_purged() {
+    let mut cluster = Cluster::new(Some(1 << 20));
+    (1..=3).for_each(|id| cluster.finish(id, TaskState::Failed));
+    cluster.expire();
+    let batch = cluster.upload().unwrap();
+    // The new outcome belongs to the next batch.
+    cluster.finish(2, TaskState::Succeeded);
+    cluster.db.exclude_from_batch(batch, &[1, 2].map(TaskId::from_u128));
+    cluster.db.confirm_batch(batch);
+    cluster.expire();
+    assert!(cluster.db.get(TaskId::from_u128(1)).is_none());
+    cluster.commit(usize::MAX);
+    cluster.elect(CLUSTER);
+    let backlog = cluster.db.archive_backlog().unwrap();
+    assert_eq!((backlog.tasks, backlog.gap.map(|gap| gap.tasks), backlog.has_archived), (1, Some(1), true));
+}

@@ -17,7 +17,7 @@ pub(crate) fn archive_and_purge(config: &mut NodeConfig, directory: &Path) {
 }
 
 /// Repeats a command until it exits with `code` and prints `text`. Lookups in the archive can time out on a busy machine.
-async fn prints(address: &str, args: &[&str], code: i32, text: &str) {
+pub(super) async fn prints(address: &str, args: &[&str], code: i32, text: &str) {
     until(&format!("{args:?} prints {text:?}"), SOON, async || {
         let ran = run_at(address, args).await;
         (ran.code == code && (ran.stdout.contains(text) || ran.stderr.contains(text))).then_some(())

@@ -4,5 +4,6 @@ mod access;
 mod commands;
 mod duckdb;
 pub(crate) mod fallback;
+mod identity;
 mod retry;
 mod s3;

@@ -118,7 +118,7 @@ fn last_results(leader: &Leader) -> (Vec<RunSummary>, Option<TaskState>, Option<
 fn purge(leader: &mut Leader, retention: &Retention) {
     let now = leader.cluster.now();
     while let Some(batch) = leader.core().engine.open_batch().unwrap() {
-        leader.core().engine.batch_archived(now, batch.id);
+        leader.core().engine.batch_archived(now, batch.id, &[]);
     }
     leader.core().engine.purge(now);
     leader.core().engine.internals().db.expire(retention, now.wall_ms + 60_000, 1_000);

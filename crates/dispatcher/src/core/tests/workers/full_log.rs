@@ -247,7 +247,7 @@ fn a_cancelled_backlog_leaves_a_gap_only_if_the_archive_is_unavailable() {
         if is_available {
             let batch = leader.core.archive_batch().unwrap().unwrap().response;
             assert_eq!((batch.tasks.len(), batch.gap), (200, None));
-            leader.core.engine.batch_archived(leader.now(), batch.id);
+            leader.core.engine.batch_archived(leader.now(), batch.id, &[]);
         }
         leader.pass(6_000);
         assert!(leader.core.db().finished_bytes() <= 30_000);
