@@ -1,4 +1,4 @@
-// History, trends and the search within output. The first test needs a node with an archive that retains only one finished task;
+// History, trends and the search within output. The first test needs a node with an archive that retains tasks for one second;
 // `cargo xtask acceptance page` starts one. The others use the mock for situations that take weeks or megabytes to produce.
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";

@@ -83,7 +83,8 @@ fn with_archive(cluster: &mut Cluster, tests: &Path) -> Result<()> {
     cluster.nodes[0].configure(|config| {
         config.set_quoted("archive.url", &archive);
         config.set_quoted("archive.flush_interval", "1s");
-        config.set("tasks.retention_count", "1");
+        // A limit on the count would spare the only run of a job, which is within its share.
+        config.set_quoted("tasks.retention_age", "1s");
         config.set("tasks.failed_retention_count", "0");
     })?;
     cluster.start(READY_WITHIN)?;
