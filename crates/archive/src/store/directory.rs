@@ -146,7 +146,7 @@ impl Directory {
 /// Fails if the manifest is missing or has another ID. A corrupt one passes, because the leader repairs it.
 fn check_manifest(path: &Path, id: &str) -> Result<(), Error> {
     let changed = |how: &str| Error::other(format!("{} has {how}", path.display()));
-    let file = unless_missing(fs::File::open(path))?.ok_or_else(|| changed("disappeared"))?;
+    let file = if_exists(fs::File::open(path))?.ok_or_else(|| changed("disappeared"))?;
     let mut bytes = Vec::new();
     file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
     let manifest: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();

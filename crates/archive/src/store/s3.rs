@@ -1,10 +1,11 @@
 //! The client for a bucket.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use lifecycle::Mutex;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{ObjectStore, PutMode, RetryConfig, StaticCredentialProvider};
@@ -49,7 +50,7 @@ impl S3 {
         }
         let (bucket, sends_checksums) = (self.bucket.clone(), self.sends_checksums.load(Ordering::Relaxed));
         let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
-        Ok(Arc::clone(self.client().get_or_insert(client)))
+        Ok(Arc::clone(self.client.lock().get_or_insert(client)))
     }
 
     /// Uploads an object with the opposite setting for checksums, and keeps that setting if the upload succeeds.
@@ -63,7 +64,7 @@ impl S3 {
         let client = self.blocking.run(move || build(&bucket, sends_checksums)).await?;
         client.put_opts(key, bytes.into(), mode.into()).await?;
         self.sends_checksums.store(sends_checksums, Ordering::Relaxed);
-        *self.client() = Some(client);
+        *self.client.lock() = Some(client);
         Ok(())
     }
 
