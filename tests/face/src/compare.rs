@@ -200,7 +200,13 @@ impl<'a> Comparison<'a> {
     fn bounds(&mut self, path: &str, old: &Detail, new: &Detail) {
         let old: BTreeSet<String> = old.bounds.iter().map(|bound| self.names.text(bound)).collect();
         let loose = |bound: &&String| bound.contains(": ?");
-        let asked = new.bounds.difference(&old).filter(|bound| !loose(bound));
+        // `#[serde(default)]` adds this bound. For a type without parameters, it compiles only if it always holds.
+        let is_proven = |bound: &str| {
+            bound.strip_suffix(": Default").is_some_and(|it| {
+                it.contains("::") && !it.contains('<') && path.starts_with(&format!("{it} as "))
+            })
+        };
+        let asked = new.bounds.difference(&old).filter(|bound| !loose(bound) && !is_proven(bound));
         for bound in asked.chain(old.difference(&new.bounds).filter(loose)) {
             let bound = bound.replace(": ?", ": ");
             self.report(path, format!("asks for `{bound}` now; take that back, or put it on a new item"));

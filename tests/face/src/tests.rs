@@ -52,6 +52,14 @@ fn what_is_there_has_to_stay() {
 }
 
 #[test]
+fn a_new_default_bound_breaks_only_generic_types() {
+    for (name, expected) in [("taskd::A", &[][..]), ("taskd::A<T0>", &["Default` now"])] {
+        let old = format!("impl {name} as Deref  Target = u8");
+        check(&old, &format!("{old}  where {name}: Default"), expected);
+    }
+}
+
+#[test]
 fn an_old_path_may_lead_elsewhere() {
     let old = "mod taskd::m\nstruct taskd::m::A\nfn taskd::m::A::f  fn(&self) -> taskd::m::A";
     let moved = "struct taskd::B\nfn taskd::B::f  fn(&self) -> taskd::B\nmod taskd::m\n";
