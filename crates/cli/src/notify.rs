@@ -17,14 +17,16 @@ Examples:
   taskd notify list
   taskd notify list -o json
 
-PENDING counts the events that have yet to be delivered. The last delivery and
-the error are those of the current leader.
+PENDING counts the events that have yet to be delivered. The last delivery is
+that of the current leader. An error remains until a delivery or a test
+succeeds, or the target's delivery settings change.
 
 With -o json (stable: fields may be added, but are never renamed or removed):
   {\"targets\": [TARGET…]}
   TARGET  {\"name\", \"method\": \"webhook\"|\"slack\"|\"ping\"|\"email\", \"events\",
            \"pending\", \"delivered_ms\": time or null, \"error\": text or null,
-           \"failing_since_ms\": time or null}")]
+           \"failing_since_ms\": time or null, \"discarded\": number of events,
+           \"discarded_ms\": time or null}")]
     List,
     /// Send a test message to a notification target
     #[command(after_help = "\
@@ -71,6 +73,10 @@ fn describe(targets: &[TargetStatus]) -> String {
         if let Some(error) = &target.error {
             text.push('\n');
             text.push_str(&output::clean(&format!("{}: {error}", target.name)));
+        }
+        if let Some(ms) = target.discarded_ms {
+            let events = text::counted(target.discarded, "event");
+            text.push_str(&format!("\n{}: discarded {events}, most recently {} ago", target.name, ago(ms)));
         }
     }
     text

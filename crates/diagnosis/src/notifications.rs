@@ -1,4 +1,4 @@
-//! Notification targets that cannot deliver or that match nothing.
+//! Notification targets that cannot deliver, have discarded events or match nothing.
 //!
 //! Only a lasting failure with waiting events degrades the cluster, because it is retried and so ends when its cause does. A pattern
 //! without a match is a note, because a worker or an operator may add the schedule later.
@@ -16,7 +16,10 @@ use crate::remedy::Remedy;
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a receiver.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the problems of the leader's targets. `unmatched` describes the patterns that match nothing.
+/// The time for which discarded events are noted.
+const DISCARDED_NOTE_AGE: Duration = Duration::from_hours(7 * 24);
+
+/// Returns the problems of the leader's targets. `unmatched` describes the patterns that match nothing, or too much.
 pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms: u64) -> Vec<TargetProblem> {
     let failing = targets.iter().filter_map(|target| {
         let (name, error) = (&target.name, without_addresses(target.error.as_deref()?));
@@ -34,7 +37,20 @@ pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms
         let hint = "correct the target's patterns in the cluster configuration";
         TargetProblem { finding: Finding::new(problem, hint).published(), degrades: false }
     });
-    failing.chain(unmatched).collect()
+    failing.chain(targets.iter().filter_map(|target| discarded(target, wall_ms))).chain(unmatched).collect()
+}
+
+fn discarded(target: &TargetStatus, wall_ms: u64) -> Option<TargetProblem> {
+    let age = Duration::from_millis(wall_ms.saturating_sub(target.discarded_ms?));
+    let problem = format!(
+        "notification target {} has discarded {} that it could not deliver, most recently {} ago",
+        target.name,
+        text::counted(target.discarded, "event"),
+        span(age)
+    );
+    let finding =
+        Finding::new(problem, "check for failures that were not reported; the leader's log names the events");
+    (age <= DISCARDED_NOTE_AGE).then(|| TargetProblem { finding: finding.published(), degrades: false })
 }
 
 /// Omits addresses, paths and quoted names. Every reader sees the status, but only operators see the settings of targets.

@@ -37,7 +37,10 @@ const ATTEMPTS_MIN: u64 = 5;
 const IDLE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Upper bound on the tracked conditions of kinds, because submitters choose the kinds. Their entries occupy about 2 MiB.
-const TRACKED_MAX: usize = 8_192;
+pub(crate) const TRACKED_MAX: usize = 8_192;
+
+/// Time for which the status reports that a condition could not be tracked.
+const UNTRACKED_FOR: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -117,11 +120,20 @@ impl Tracker {
     }
 
     /// Returns the reason of a notice if the kind has begun to fail or has recovered. A kind without attempts does neither.
-    fn check_attempts(&mut self, engine: &Engine, now: Now, kind: &str, after: Duration) -> Option<String> {
+    /// If `is_crowded`, a kind with few attempts is not tracked beyond its period, so that it cannot displace a busy one.
+    fn check_attempts(
+        &mut self,
+        engine: &Engine,
+        now: Now,
+        kind: &str,
+        after: Duration,
+        is_crowded: bool,
+    ) -> Option<String> {
+        let idle_max = if is_crowded && self.reported == 0 { after } else { IDLE_MAX };
         let window = self.window.get_or_insert_default();
         let period = now.at.since(*window.since.get_or_insert(now.at));
         let (failed, all) = (window.failed, window.failed + window.succeeded);
-        if period < if all < ATTEMPTS_MIN { IDLE_MAX } else { after } {
+        if period < if all < ATTEMPTS_MIN { idle_max } else { after } {
             return None;
         }
         self.window = None;
@@ -145,6 +157,8 @@ const fn age(now: Now, since_ms: u64) -> Duration {
 pub(crate) struct Conditions {
     trackers: BTreeMap<Key, Tracker>,
     next_check: Instant,
+    /// The latest kind of each target that could not be tracked, and the time until which that is reported.
+    untracked: BTreeMap<String, (String, Instant)>,
 }
 
 impl Conditions {
@@ -160,15 +174,34 @@ impl Conditions {
         for (key, _) in self.trackers.extract_if(.., |key, _| key.threshold(routes).is_none()) {
             engine.remove_entry(Owner::Failing, &key.entry_name());
         }
+        self.untracked.retain(|target, (kind, _)| {
+            let is_subscribed = |route| {
+                [Condition::Backlog, Condition::Failing]
+                    .iter()
+                    .any(|it| threshold(route, *it, kind).is_some())
+            };
+            routes.get(target).is_some_and(is_subscribed)
+        });
+    }
+
+    /// Describes the targets that have recently missed conditions because of [`TRACKED_MAX`].
+    pub(crate) fn untracked(&self) -> impl Iterator<Item = String> {
+        self.untracked.iter().map(|(target, (kind, _))| {
+            format!(
+                "notification target {target} can miss the backlogs and failures of some kinds, such as {kind:?}, \
+                 because the limit of {} tracked conditions was reached",
+                text::count(TRACKED_MAX as u64)
+            )
+        })
     }
 
     fn track(&mut self, target: &str, condition: Condition, kind: &str) -> Option<&mut Tracker> {
         let key = Key { target: target.to_owned(), condition, kind: kind.to_owned() };
-        if self.trackers.len() < TRACKED_MAX {
-            Some(self.trackers.entry(key).or_default())
-        } else {
-            self.trackers.get_mut(&key)
+        if self.trackers.len() < TRACKED_MAX || self.trackers.contains_key(&key) {
+            return Some(self.trackers.entry(key).or_default());
         }
+        self.untracked.insert(key.target, (key.kind, self.next_check + UNTRACKED_FOR));
+        None
     }
 }
 
@@ -215,11 +248,13 @@ impl Notices {
                 }
             }
         }
+        self.conditions.untracked.retain(|_, (_, until)| now.at < *until);
+        let is_crowded = self.conditions.trackers.len() >= TRACKED_MAX;
         let mut changes = Vec::new();
         self.conditions.trackers.retain(|key, tracker| {
             let reason = key.threshold(&self.routes).and_then(|after| match key.condition {
                 Condition::Backlog => tracker.check_backlog(engine, now, &key.kind, after),
-                Condition::Failing => tracker.check_attempts(engine, now, &key.kind, after),
+                Condition::Failing => tracker.check_attempts(engine, now, &key.kind, after, is_crowded),
                 Condition::Degraded => None,
             });
             changes.extend(reason.map(|reason| (key.clone(), tracker.reported, reason)));

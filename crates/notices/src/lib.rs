@@ -17,6 +17,7 @@ mod outbox;
 mod reasons;
 mod routing;
 mod stalls;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod unmatched;

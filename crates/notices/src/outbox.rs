@@ -6,6 +6,8 @@ use proto::notify::{Notice, VARIOUS};
 use task_engine::Control;
 use task_store::{Account, Database, Owner};
 
+use crate::targets::count_discarded;
+
 /// Number of waiting notices of one target from which further events are merged into them.
 const TARGET_MAX: usize = 256;
 
@@ -61,12 +63,12 @@ impl Outbox {
     /// Adds a notice. If too many are waiting, it is counted in the newest one with the same event, preferably of the same subject.
     pub(crate) fn push(&mut self, engine: &mut Control<'_>, target: &str, mut notice: Notice) {
         let waiting = self.targets.entry(target.to_owned()).or_default();
-        let is_crowded = waiting.len() >= TARGET_MAX || self.len >= TOTAL_MAX;
-        if is_crowded
-            && let Some(id) = waiting.values().find_map(|(_, it)| (!it.deferred.is_empty()).then_some(it.id))
-        {
+        let is_crowded = waiting.len() >= TARGET_MAX || waiting.len() >= EXEMPT_MAX && self.len >= TOTAL_MAX;
+        if is_crowded && let Some((_, oldest)) = waiting.values().find(|(_, it)| !it.deferred.is_empty()) {
             // A deferred recipient must not cause the events of the others to be merged.
-            tracing::error!(name = target, id, "discarded a notification for a deferred recipient");
+            let Notice { id, count, event, ref subject, .. } = *oldest;
+            tracing::error!(name = target, %event, ?subject, "discarded a notification for a deferred recipient");
+            count_discarded(engine, target, count);
             waiting.remove(&id);
             engine.remove_entry(Owner::Notices, &entry_name(target, id));
             self.len -= 1;
@@ -87,6 +89,7 @@ impl Outbox {
             Some(earlier) => {
                 (notice.id, notice.count) = (earlier.id, earlier.count.saturating_add(notice.count));
                 notice.subject.clone_from(&earlier.subject);
+                notice.merged_id = Some(engine.next_number());
             }
             None => {
                 if is_full {
@@ -138,6 +141,10 @@ impl Outbox {
                 engine.remove_entry(Owner::Notices, &entry_name(&target, id));
             }
         }
+    }
+
+    pub(crate) fn contains(&self, target: &str, id: u64) -> bool {
+        self.targets.get(target).is_some_and(|waiting| waiting.contains_key(&id))
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<String, u64> {

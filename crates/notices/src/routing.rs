@@ -7,9 +7,9 @@ use proto::schedule::ScheduleName;
 use task_engine::{Control, Engine, label};
 use task_store::{Owner, Task, has_own_hook};
 
-use crate::Notices;
 use crate::conditions::{self, Conditions};
 use crate::outbox::Outbox;
+use crate::{Notices, targets};
 
 /// Maximum length of a notice's reason, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 700;
@@ -77,6 +77,7 @@ impl Notices {
             Some(("schedule", name)) => !name.parse().is_ok_and(|name| engine.db().schedule(&name).is_some()),
             Some(("job", name)) => !name.parse().is_ok_and(|name| engine.job(&name).is_ok()),
             Some((conditions::PREFIX, _)) => false,
+            Some((targets::PREFIX, name)) => !routes.contains_key(name),
             Some((_, node)) => !engine.db().has_entry(Owner::Nodes, node),
             None => true,
         };
@@ -188,6 +189,7 @@ pub(crate) fn new_notice(engine: &Engine, event: Event, subject: String, reason:
         output: None,
         condition: None,
         deferred: Vec::new(),
+        merged_id: None,
     }
 }
 

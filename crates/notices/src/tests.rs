@@ -7,8 +7,9 @@ use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState};
 use task_engine::testing::{Log, at};
 use task_engine::{Engine, Now};
-use task_store::TaskEvent;
+use task_store::{Tally, TaskEvent};
 
+use crate::conditions::TRACKED_MAX;
 use crate::{Hooks, Notices};
 
 const NOW: Now = at(60_000);
@@ -91,4 +92,33 @@ fn a_failure_has_one_hook_whichever_prefix_of_its_changes_survives() {
         hooks.advance(&mut engine.control(), NOW, &mut 100_000);
         assert_eq!(engine.db().iter().filter_map(task_store::hook_of).count(), 1);
     }
+}
+
+#[test]
+fn a_merged_notice_follows_the_notices_before_its_latest_event() {
+    let (mut engine, mut notices) = leader(&mut Log::default());
+    for state in [TaskState::Failed, TaskState::Succeeded].into_iter().cycle().take(257) {
+        finish(&mut engine, NOW.wall_ms, state);
+        notices.report_outcomes(&mut engine.control());
+    }
+    let latest = notices.notices_of("ops").into_iter().max_by_key(|notice| notice.order()).unwrap();
+    assert_eq!((latest.event, latest.count), (Event::Failed, 2));
+}
+
+#[test]
+fn a_kind_beyond_the_limit_is_named_until_idle_kinds_have_made_room() {
+    let (mut engine, mut notices) = leader(&mut Log::default());
+    let route = Route { failing_after_ms: Some(2_000), ..Route::default() };
+    notices.configure_routes(&mut engine.control(), [("ops".to_owned(), route)].into());
+    let failed_attempts = (0..TRACKED_MAX).map(|index| (format!("idle{index}"), 1)).collect();
+    notices.count_attempts(&Tally { failed_attempts, ..Tally::default() });
+    for second in 60..=66 {
+        notices
+            .count_attempts(&Tally { failed_attempts: [("mail".to_owned(), 9)].into(), ..Tally::default() });
+        notices.check_kinds(&mut engine.control(), at(second * 1_000));
+    }
+    assert!(notices.route_problems(&engine).concat().contains("such as \"mail\""));
+    assert_eq!(Vec::from_iter(notices.notices_of("ops").into_iter().map(|it| it.subject)), ["kind mail"]);
+    notices.check_kinds(&mut engine.control(), at(3_700_000));
+    assert!(notices.route_problems(&engine).is_empty());
 }

@@ -11,10 +11,13 @@ use crate::Notices;
 const NAMED_MAX: usize = 10;
 
 impl Notices {
-    /// Calls [`unmatched`] for the current routes, schedules and jobs.
-    pub fn unmatched_routes(&self, engine: &Engine) -> Vec<String> {
+    /// Describes the routes that miss events: those that are [`unmatched`], and those with untracked conditions.
+    pub fn route_problems(&self, engine: &Engine) -> Vec<String> {
         let schedules = engine.db().schedules_after(None).map(|schedule| schedule.name().as_str());
-        unmatched(&self.routes, schedules.collect(), engine.jobs().map(|(name, _)| name.as_str()).collect())
+        let jobs = engine.jobs().map(|(name, _)| name.as_str());
+        let mut problems = unmatched(&self.routes, schedules.collect(), jobs.collect());
+        problems.extend(self.conditions.untracked());
+        problems
     }
 }
 

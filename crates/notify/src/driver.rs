@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
-use proto::notify::{Condition, TargetStatus};
+use proto::notify::{Condition, DeliveryError, TargetState, TargetStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
@@ -28,6 +28,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const REQUESTS_MAX: usize = 16;
 /// The maximum number of concurrent test messages.
 const TESTS_MAX: usize = 16;
+/// The maximum length of an error in the task log, in bytes.
+const ERROR_BYTES_MAX: usize = 1_500;
 
 /// A target and its sender.
 #[derive(Debug)]
@@ -35,7 +37,32 @@ struct Slot {
     target: Arc<Target>,
     pending: watch::Sender<u64>,
     status: watch::Sender<Status>,
+    /// The state in the task log at the latest poll. The sender has no work before the first one.
+    stored: Option<TargetState>,
     task: AbortHandle,
+}
+
+impl Slot {
+    /// Returns the error that the task log should contain.
+    fn error(&self) -> Option<DeliveryError> {
+        let (status, shorten) = (self.status.borrow(), |error: &str| text::excerpt(error, ERROR_BYTES_MAX));
+        Some(DeliveryError {
+            checksum: self.target.route.delivery_checksum,
+            message: shorten(status.error.as_deref()?),
+            since_ms: status.failing_since_ms,
+            rejection: status.rejection.as_deref().map(shorten),
+        })
+    }
+
+    /// Takes over the error of an earlier sender, unless the delivery settings have changed since.
+    fn inherit(&self, error: Option<DeliveryError>) {
+        if let Some(error) = error.filter(|error| error.checksum == self.target.route.delivery_checksum) {
+            self.status.send_modify(|status| {
+                (status.error, status.failing_since_ms) = (Some(error.message), error.since_ms);
+                status.rejection = error.rejection;
+            });
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -92,9 +119,13 @@ impl Driver {
                     Request::Targets(reply) => {
                         self.poll().await;
                         // The caller may have timed out.
-                        let _ = reply.send(Ok(self.statuses()));
+                        let _ = reply.send(self.statuses());
                     }
-                    Request::Test(name, reply) => self.test(name, reply),
+                    Request::Test(name, reply) => {
+                        // The result must replace the stored error, and not the reverse.
+                        self.poll().await;
+                        self.test(name, reply);
+                    }
                 },
                 _ = tick.tick(), if !self.slots.is_empty() => self.poll().await,
                 () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {}
@@ -122,36 +153,57 @@ impl Driver {
                 Sender::new(Arc::clone(&self.options), name.clone(), Arc::clone(&target), status.clone());
             let task =
                 self.senders.spawn(self.options.stalls.watch("a notification sender", sender.run(wake)));
-            self.slots.insert(name.clone(), Slot { target, pending, status, task });
+            self.slots.insert(name.clone(), Slot { target, pending, status, stored: None, task });
         }
     }
 
-    /// Passes the number of pending notices to each sender.
+    /// Stores the errors that have changed, and passes the number of pending notices to each sender.
     async fn poll(&mut self) {
-        let pending = tokio::time::timeout(POLL_TIMEOUT, self.options.notices.pending()).await;
+        let errors = self.slots.iter().filter_map(|(name, slot)| {
+            let error = slot.error();
+            (slot.stored.as_ref()?.error != error).then(|| (name.clone(), error))
+        });
+        let update = self.options.notices.update(errors.collect());
+        let states = tokio::time::timeout(POLL_TIMEOUT, update).await;
         // The store fails only when the term is ending.
-        let Ok(Ok(pending)) = pending else { return };
-        for (name, slot) in &self.slots {
-            let count = pending.get(name).copied().unwrap_or(0);
+        let Ok(Ok(mut states)) = states else { return };
+        for (name, slot) in &mut self.slots {
+            let state = states.remove(name).unwrap_or_default();
+            match &slot.stored {
+                Some(known) => {
+                    self.options
+                        .metrics
+                        .dropped
+                        .of(name)
+                        .inc_by(state.discarded.saturating_sub(known.discarded));
+                }
+                None => slot.inherit(state.error.clone()),
+            }
+            let count = slot.stored.insert(state).pending;
             slot.pending.send_if_modified(|known| std::mem::replace(known, count) != count);
         }
     }
 
-    fn statuses(&self) -> Vec<TargetStatus> {
+    fn statuses(&self) -> Result<Vec<TargetStatus>, ApiError> {
         let status = |(name, slot): (&String, &Slot)| {
-            let Status { delivered_ms, error, failing_since_ms } = slot.status.borrow().clone();
+            let &TargetState { pending, discarded, discarded_ms, .. } = slot.stored.as_ref()?;
+            let Status { delivered_ms, error, failing_since_ms, .. } = slot.status.borrow().clone();
             let conditions = Condition::of(&slot.target.route).map(|it| it.as_str().to_owned());
-            TargetStatus {
+            Some(TargetStatus {
                 name: name.clone(),
                 method: slot.target.method.name().to_owned(),
                 events: slot.target.events.iter().map(ToString::to_string).chain(conditions).collect(),
-                pending: *slot.pending.borrow(),
+                pending,
                 delivered_ms,
                 error,
                 failing_since_ms,
-            }
+                discarded,
+                discarded_ms,
+            })
         };
-        self.slots.iter().map(status).collect()
+        let unread =
+            || ApiError::new(ApiErrorKind::NoLeader, "the leader has not read the states of the targets");
+        self.slots.iter().map(status).collect::<Option<_>>().ok_or_else(unread)
     }
 
     fn test(&mut self, name: String, reply: Reply<String>) {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! **Invariants**
-//! - A notice is acknowledged only after its receiver has accepted it, or after `outbox` has decided to discard it.
+//! - A notice is acknowledged only after its receiver has accepted it, and a discarded one is counted in the task log.
+//! - The latest error of a target is stored in the task log, so that the next leader reports it too.
 //! - Targets share no task, connection or timer, so a slow target never delays another.
 //! - Credentials are read for each delivery. Errors contain neither a credential nor the path of a URL.
 //!

@@ -24,7 +24,7 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register("notify_sent", "Events that a notification target accepted", self.sent.clone());
         registry.register("notify_failures", "Failed attempts to deliver a message", self.failures.clone());
-        let help = "Events discarded because a notification target kept rejecting them";
+        let help = "Events discarded because a notification target kept rejecting or deferring them";
         registry.register("notify_dropped", help, self.dropped.clone());
     }
 

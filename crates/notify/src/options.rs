@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use lifecycle::{Progress, StallDetector};
 use proto::ClusterId;
 use proto::api::ApiError;
-use proto::notify::Notice;
+use proto::notify::{DeliveryError, Notice, TargetState};
 use tokio::sync::watch;
 
 use crate::metrics::Metrics;
@@ -20,10 +20,13 @@ use crate::target::Target;
 /// The configured targets by name, or `None` while the cluster configuration has not been read.
 pub type Targets = Option<Arc<BTreeMap<String, Target>>>;
 
-/// The durable store of undelivered notices.
+/// The durable store of undelivered notices and of the states of targets.
 pub trait Notices: Debug + Send + Sync {
-    /// Returns the number of undelivered notices of each target.
-    fn pending(&self) -> BoxFuture<'_, Result<BTreeMap<String, u64>, ApiError>>;
+    /// Sets or clears the `errors` of some targets, and returns the states of all.
+    fn update(
+        &self,
+        errors: BTreeMap<String, Option<DeliveryError>>,
+    ) -> BoxFuture<'_, Result<BTreeMap<String, TargetState>, ApiError>>;
 
     /// Returns the undelivered notices of a target, oldest first.
     fn read(&self, target: String) -> BoxFuture<'_, Result<Vec<Notice>, ApiError>>;
@@ -35,6 +38,9 @@ pub trait Notices: Debug + Send + Sync {
         notices: Vec<(u64, u64)>,
         deferred: Vec<u32>,
     ) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Removes notices that cannot be delivered, and counts their events in the target's state.
+    fn discard(&self, target: String, notices: Vec<(u64, u64)>) -> BoxFuture<'_, Result<(), ApiError>>;
 }
 
 /// The settings and dependencies of a notifier for one term of leadership.

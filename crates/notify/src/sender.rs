@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::LogLimiter;
+use futures::future::BoxFuture;
+use proto::api::ApiError;
 use proto::notify::Notice;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -27,6 +29,8 @@ pub(crate) struct Status {
     pub(crate) delivered_ms: Option<u64>,
     pub(crate) error: Option<String>,
     pub(crate) failing_since_ms: Option<u64>,
+    /// The permanently rejected recipients of the latest mail.
+    pub(crate) rejection: Option<String>,
 }
 
 impl Status {
@@ -45,8 +49,6 @@ pub(crate) struct Sender {
     outbox: Outbox,
     status: watch::Sender<Status>,
     warnings: LogLimiter,
-    /// The permanently rejected recipients of the latest mail.
-    rejection: Option<String>,
 }
 
 impl Sender {
@@ -58,15 +60,7 @@ impl Sender {
     ) -> Self {
         options.metrics.add_target(&name);
         let outbox = Outbox::new(&target);
-        Self {
-            options,
-            name,
-            target,
-            outbox,
-            status,
-            warnings: LogLimiter::new(LOG_INTERVAL),
-            rejection: None,
-        }
+        Self { options, name, target, outbox, status, warnings: LogLimiter::new(LOG_INTERVAL) }
     }
 
     /// Delivers notices whenever `pending` is above zero, until its sender is dropped.
@@ -100,15 +94,12 @@ impl Sender {
             self.acknowledge(&batch.notices, &[]).await;
             return;
         };
-        // A new leader does not restart the clock for notices that its predecessor could not deliver.
-        let is_first = self.status.borrow().delivered_ms.is_none();
-        let since_ms = batch.notices.first().filter(|_| is_first).map_or(now_ms, |notice| notice.at_ms);
         let receipt = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
             Ok(receipt) => receipt,
             Err(failure) => {
                 options.metrics.failures.of(&self.name).inc();
                 self.outbox.failed(&batch, failure.cause, options.clock.now());
-                return self.report(failure.error, since_ms);
+                return self.report(failure.error, now_ms);
             }
         };
         if batch.deferred().is_empty() {
@@ -120,12 +111,13 @@ impl Sender {
         self.outbox.delivered(&batch, options.clock.now());
         self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
         if batch.deferred().is_empty() || receipt.rejection.is_some() {
-            self.rejection = receipt.rejection;
+            self.status.send_modify(|status| status.rejection = receipt.rejection);
         }
+        let rejection = self.status.borrow().rejection.clone();
         if let Some(warning) = receipt.warning.filter(|_| !receipt.deferred.is_empty()) {
-            self.report(warning, since_ms);
-        } else if let Some(rejection) = self.rejection.clone() {
-            self.report(rejection, since_ms);
+            self.report(warning, now_ms);
+        } else if let Some(rejection) = rejection {
+            self.report(rejection, now_ms);
             // Nothing is retried, so later events that wait for their turn are not a sign of a failure.
             self.status.send_modify(|status| status.failing_since_ms = None);
         } else if !self.outbox.has_rejected() && self.status.borrow().error.is_some() {
@@ -135,24 +127,24 @@ impl Sender {
     }
 
     async fn discard(&mut self, notices: &[Notice]) {
-        if !self.acknowledge(notices, &[]).await {
+        let store = Arc::clone(&self.options.notices);
+        if !self.record(store.discard(self.name.clone(), ids(notices))).await {
             return;
         }
-        for Notice { event, subject, count, .. } in notices {
-            self.options.metrics.dropped.of(&self.name).inc_by(*count);
+        for Notice { event, subject, .. } in notices {
             tracing::error!(name = self.name, %event, ?subject, "discarded a notification that its target kept rejecting");
         }
     }
 
     /// Removes notices from the store except for the `deferred` recipients, and returns whether that succeeded.
     async fn acknowledge(&mut self, notices: &[Notice], deferred: &[u32]) -> bool {
-        let ids = notices.iter().map(|notice| (notice.id, notice.count)).collect();
-        let error = match timeout(
-            STORE_TIMEOUT,
-            self.options.notices.acknowledge(self.name.clone(), ids, deferred.to_vec()),
-        )
-        .await
-        {
+        let store = Arc::clone(&self.options.notices);
+        self.record(store.acknowledge(self.name.clone(), ids(notices), deferred.to_vec())).await
+    }
+
+    /// Waits for a change to the store, and returns whether it succeeded.
+    async fn record(&mut self, change: BoxFuture<'_, Result<(), ApiError>>) -> bool {
+        let error = match timeout(STORE_TIMEOUT, change).await {
             Ok(Ok(())) => return true,
             Ok(Err(error)) => error.message,
             Err(_) => "timed out".to_owned(),
@@ -171,4 +163,8 @@ impl Sender {
         }
         self.status.send_modify(|status| status.set_error(Some(error), since_ms));
     }
+}
+
+fn ids(notices: &[Notice]) -> Vec<(u64, u64)> {
+    notices.iter().map(|notice| (notice.id, notice.count)).collect()
 }

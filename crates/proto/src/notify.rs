@@ -202,9 +202,17 @@ pub struct Notice {
     /// this field and repeats the mail for all recipients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deferred: Vec<u32>,
+    /// The ID that the latest merged event would have had as a notice of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged_id: Option<u64>,
 }
 
 impl Notice {
+    /// Returns the position of the latest event among those of the target. Unlike `at_ms`, it depends on no clock.
+    pub fn order(&self) -> u64 {
+        self.merged_id.unwrap_or(self.id)
+    }
+
     /// Returns the name of the event in messages.
     pub fn name(&self) -> &'static str {
         self.condition.map_or(self.event.as_str(), Condition::as_str)
@@ -216,6 +224,35 @@ impl Notice {
             self.reason.push_str(" [output omitted]");
         }
     }
+}
+
+/// The error of a target's latest delivery or test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeliveryError {
+    /// The [`Route::delivery_checksum`] of the settings that have failed.
+    pub checksum: u32,
+    /// A description without credentials.
+    pub message: String,
+    /// The time since which deliveries have been failing, in Unix milliseconds.
+    pub since_ms: Option<u64>,
+    /// A description of the recipients that the mail server has rejected permanently.
+    pub rejection: Option<String>,
+}
+
+/// The state of a target in the task log, which outlasts the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetState {
+    /// The number of undelivered notices, which are stored separately.
+    #[serde(skip)]
+    pub pending: u64,
+    /// The error, unless a later delivery or test has succeeded.
+    pub error: Option<DeliveryError>,
+    /// The number of events that were discarded before all recipients had received them.
+    pub discarded: u64,
+    /// The time at which the latest of them was discarded, in Unix milliseconds.
+    pub discarded_ms: Option<u64>,
 }
 
 /// The delivery state of a notification target, as the leader sees it.
@@ -238,4 +275,10 @@ pub struct TargetStatus {
     /// The time since which deliveries have been failing, in Unix milliseconds.
     #[serde(default)]
     pub failing_since_ms: Option<u64>,
+    /// The number of events that were discarded before all recipients had received them.
+    #[serde(default)]
+    pub discarded: u64,
+    /// The time at which the latest of them was discarded, in Unix milliseconds.
+    #[serde(default)]
+    pub discarded_ms: Option<u64>,
 }

@@ -103,3 +103,20 @@ fn a_lasting_delivery_failure_degrades_the_status_of_every_member() {
         );
     }
 }
+
+#[test]
+fn discarded_events_are_noted_for_a_week() {
+    let target = proto::notify::TargetStatus {
+        name: "ops".to_owned(),
+        discarded: 3,
+        discarded_ms: Some(0),
+        ..Default::default()
+    };
+    for (days, is_noted) in [(7, true), (8, false)] {
+        let notification_problems =
+            crate::target_problems(std::slice::from_ref(&target), Vec::new(), days * 86_400_000);
+        let status =
+            crate::complete(response("n1", Vec::new()), StatusInput { notification_problems, ..healthy() });
+        assert_eq!(status.notes.concat().contains("target ops has discarded 3 events"), is_noted);
+    }
+}

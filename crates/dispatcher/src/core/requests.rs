@@ -1,8 +1,11 @@
 //! Requests of clients that involve a controller.
 
+use std::collections::BTreeMap;
+
 use notices::Notices;
 use proto::api::ApiError;
 use proto::job::{RunQuery, RunView};
+use proto::notify::{DeliveryError, TargetState};
 use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::task::TaskView;
@@ -61,6 +64,17 @@ impl Core {
 
     pub(crate) fn notices_delivered(&mut self, target: &str, delivered: &[(u64, u64)], deferred: &[u32]) {
         self.notices.notices_delivered(&mut self.engine.control(), target, delivered, deferred);
+    }
+
+    pub(crate) fn discard_notices(&mut self, target: &str, notices: &[(u64, u64)]) {
+        self.notices.discard_notices(&mut self.engine.control(), target, notices);
+    }
+
+    pub(crate) fn update_targets(
+        &mut self,
+        errors: BTreeMap<String, Option<DeliveryError>>,
+    ) -> BTreeMap<String, TargetState> {
+        self.notices.update_targets(&mut self.engine.control(), errors)
     }
 
     pub(crate) fn observe_health(&mut self, now: Now, problems: &[String]) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::NodeId;
 use proto::api::ApiError;
 use proto::job::{JobList, JobName, RunQuery, RunView};
-use proto::notify::Notice;
+use proto::notify::{DeliveryError, Notice, TargetState};
 use proto::operate::Said;
 use proto::task::TaskView;
 
@@ -80,13 +80,37 @@ impl Handle {
         .await
     }
 
-    /// Describes the patterns of notification targets that match no schedule or job.
+    /// Deletes notices that cannot be delivered, each given by its ID and its count, and counts their events. Repeating the call
+    /// is safe.
     ///
     /// # Errors
     /// Fails if this node is not the leader.
-    pub async fn unmatched_routes(&self) -> Result<Vec<String>, ApiError> {
+    pub async fn discard_notices(&self, target: String, notices: Vec<(u64, u64)>) -> Result<(), ApiError> {
         self.execute(Class::Any, immediately, move |driver, _| {
-            Ok(driver.core.notices().unmatched_routes(&driver.core.engine))
+            driver.core.discard_notices(&target, &notices);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Sets or clears the `errors` of some notification targets, and returns the states of all.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn update_targets(
+        &self,
+        errors: BTreeMap<String, Option<DeliveryError>>,
+    ) -> Result<BTreeMap<String, TargetState>, ApiError> {
+        self.execute(Class::Any, immediately, move |driver, _| Ok(driver.core.update_targets(errors))).await
+    }
+
+    /// Describes the notification targets whose patterns match no schedule or job, or too many kinds.
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader.
+    pub async fn route_problems(&self) -> Result<Vec<String>, ApiError> {
+        self.execute(Class::Any, immediately, move |driver, _| {
+            Ok(driver.core.notices().route_problems(&driver.core.engine))
         })
         .await
     }

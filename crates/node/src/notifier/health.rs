@@ -26,11 +26,10 @@ pub(super) async fn check_targets(
             owner.problems.send_replace(Vec::new());
             continue;
         }
-        if let (Ok(targets), Ok(unmatched)) = (notifier.targets().await, dispatcher.unmatched_routes().await)
-        {
+        if let (Ok(targets), Ok(routes)) = (notifier.targets().await, dispatcher.route_problems().await) {
             owner.problems.send_replace(diagnosis::target_problems(
                 &targets,
-                unmatched,
+                routes,
                 owner.options.clock.wall().0,
             ));
         }

@@ -19,7 +19,7 @@ use failpoints::Failpoints;
 use futures::future::BoxFuture;
 use lifecycle::{Progress, StallDetector};
 use proto::api::{ApiError, ApiErrorKind};
-use proto::notify::{Notice, TargetStatus};
+use proto::notify::{DeliveryError, Notice, TargetState, TargetStatus};
 use proto::{ClusterId, Epoch};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -173,8 +173,11 @@ impl Notifiers {
 struct TaskLog(dispatcher::Handle);
 
 impl notify::Notices for TaskLog {
-    fn pending(&self) -> BoxFuture<'_, Result<BTreeMap<String, u64>, ApiError>> {
-        Box::pin(self.0.pending_notices())
+    fn update(
+        &self,
+        errors: BTreeMap<String, Option<DeliveryError>>,
+    ) -> BoxFuture<'_, Result<BTreeMap<String, TargetState>, ApiError>> {
+        Box::pin(self.0.update_targets(errors))
     }
 
     fn read(&self, target: String) -> BoxFuture<'_, Result<Vec<Notice>, ApiError>> {
@@ -188,5 +191,9 @@ impl notify::Notices for TaskLog {
         deferred: Vec<u32>,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(self.0.notices_delivered(target, notices, deferred))
+    }
+
+    fn discard(&self, target: String, notices: Vec<(u64, u64)>) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(self.0.discard_notices(target, notices))
     }
 }

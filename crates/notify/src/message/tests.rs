@@ -24,6 +24,7 @@ pub(crate) fn notice(id: u64, event: Event) -> Notice {
         output: None,
         condition: None,
         deferred: Vec::new(),
+        merged_id: None,
     }
 }
 

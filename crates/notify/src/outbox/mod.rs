@@ -104,6 +104,8 @@ pub(crate) struct Outbox {
     has_keys: bool,
     /// The deferred recipients that were last tried, and the earliest time for the next attempt.
     deferred: (Vec<u32>, Instant),
+    /// The time since which this sender has known each deferred notice, by ID. The event itself can be much older.
+    deferred_since: BTreeMap<u64, Instant>,
 }
 
 impl Outbox {
@@ -123,6 +125,7 @@ impl Outbox {
             is_per_event: target.template().is_some_and(Template::is_per_event),
             has_keys: target.template().is_some_and(Template::has_key),
             deferred: Default::default(),
+            deferred_since: BTreeMap::new(),
             rejected,
         }
     }
@@ -148,12 +151,14 @@ impl Outbox {
         }
         let (mut notices, deferred): (Vec<_>, Vec<_>) =
             notices.into_iter().partition(|notice| notice.deferred.is_empty());
-        if let Some(next) = self.next_deferred(deferred, now, wall) {
+        let since =
+            |notice: &Notice| (notice.id, self.deferred_since.get(&notice.id).copied().unwrap_or(now));
+        self.deferred_since = deferred.iter().map(since).collect();
+        if let Some(next) = self.next_deferred(deferred, now) {
             return next;
         }
         if self.has_keys {
-            // A merged notice has the ID of its first event and the time of its last.
-            notices.sort_by_key(|notice| notice.at_ms);
+            notices.sort_by_key(Notice::order);
             // A retry after a later notice would reopen or resolve the alert incorrectly.
             let outdated: Vec<_> = alert::superseded(&notices)
                 .filter(|it| self.rejected.contains_key(&it.id))
@@ -191,14 +196,17 @@ impl Outbox {
     }
 
     /// Returns the next action for notices with deferred recipients. The groups of recipients take turns.
-    fn next_deferred(&self, mut notices: Vec<Notice>, now: Instant, wall: WallMs) -> Option<Next> {
+    fn next_deferred(&self, mut notices: Vec<Notice>, now: Instant) -> Option<Next> {
         let (last, not_before) = &self.deferred;
         if now < *not_before {
             return None;
         }
         let is_expired = |notice: &Notice| {
             notice.deferred == *last
-                && Duration::from_millis(wall.0.saturating_sub(notice.at_ms)) >= REJECTED_AGE_MAX
+                && self
+                    .deferred_since
+                    .get(&notice.id)
+                    .is_some_and(|since| now.since(*since) >= REJECTED_AGE_MAX)
         };
         if notices.iter().any(is_expired) {
             notices.retain(is_expired);
@@ -284,7 +292,7 @@ impl Ping {
             let is_later_failure = |other: &Notice| {
                 other.event == Event::Failed
                     && (&other.schedule, &other.job) == (&success.schedule, &success.job)
-                    && (other.at_ms, other.id) > (success.at_ms, success.id)
+                    && other.order() > success.order()
             };
             Duration::from_millis(wall.0.saturating_sub(success.at_ms)) > self.success_age_max
                 || notices.iter().any(is_later_failure)

@@ -137,5 +137,24 @@ fn deferred_recipients_take_turns_delay_no_other_and_expire() {
         outbox.failed(&batch, Cause::Unavailable(None), at(second));
         assert_eq!((ids(&next_batch(&mut outbox, &notices).notices), outbox.not_before()), (vec![4], at(0)));
     }
-    assert_eq!(outbox.next(notices, at(90), WallMs(86_402_000)), Next::Drop(vec![deferred(1, &[7])]));
+    let aged = outbox.next(notices.clone(), at(90), WallMs(2 * 86_400_000));
+    assert!(matches!(aged, Next::Send(_)), "an old event is also retried for a day: {aged:?}");
+    let expired = vec![deferred(1, &[7]), deferred(3, &[7])];
+    assert_eq!(outbox.next(notices, at(86_400), WallMs(0)), Next::Drop(expired));
+}
+
+#[test]
+fn the_order_of_events_does_not_depend_on_their_times() {
+    let earlier = |event| Notice { at_ms: 9_000, ..notice(1, event) };
+    let later = |event| Notice { at_ms: 1_000, ..notice(2, event) };
+    let mut pager =
+        Outbox::new(&target("webhook = 'http://127.0.0.1:1'\nbody = '[\"{action}\", \"{key}\"]'"));
+    let mut notices = [earlier(Event::Failed), later(Event::Recovered)];
+    assert_eq!(ids(&next_batch(&mut pager, &notices).notices), [1]);
+    (notices[0].merged_id, notices[0].at_ms) = (Some(3), 0);
+    assert_eq!(ids(&next_batch(&mut pager, &notices).notices), [2]);
+
+    let mut ping = Outbox::new(&target("ping = 'http://127.0.0.1:1'\nschedules = ['*']"));
+    let notices = vec![earlier(Event::Succeeded), later(Event::Failed)];
+    assert_eq!(ping.next(notices.clone(), at(0), WallMs(0)), Next::Skip(notices));
 }

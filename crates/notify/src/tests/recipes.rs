@@ -81,7 +81,7 @@ async fn pagerduty_resolves_only_what_has_recovered() {
             1,
         ),
         // A failure after the recovery was merged into the first notice.
-        (vec![Notice { at_ms: 3000, count: 2, ..notice(1, Failed) }, notice(2, Recovered)], 1),
+        (vec![Notice { merged_id: Some(3), count: 2, ..notice(1, Failed) }, notice(2, Recovered)], 1),
         (vec![about(VARIOUS, 1, Failed), about(VARIOUS, 2, Recovered)], 1),
         (vec![about(&long(1), 1, Failed), about(&long(2), 2, Failed)], 2),
         (oversized(), 6),

@@ -24,6 +24,10 @@ const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
 const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum number of recipients whose errors are quoted.
 const QUOTED_MAX: usize = 3;
+/// The maximum number of recipients to which a rejected mail is offered separately.
+const SEPARATE_MAX: usize = 3;
+/// The time from the start of a delivery until these offers end. It leaves time to report the rejection instead of a timeout.
+const SEPARATE_WITHIN: Duration = Duration::from_secs(18);
 
 /// A recipient that the server has not accepted.
 struct Refusal {
@@ -32,7 +36,33 @@ struct Refusal {
     error: String,
 }
 
+/// Sends the mail. Some servers accept every recipient and then reject the whole message because of one. If a single recipient then
+/// accepts it, the others are deferred, so that their retries isolate the cause.
 pub(super) async fn send(
+    mail: &Mail,
+    directory: Option<&Path>,
+    ca: Option<&Path>,
+    message: &Message<'_>,
+) -> Result<Receipt, Failure> {
+    let deadline = tokio::time::Instant::now() + SEPARATE_WITHIN;
+    let failure = match submit(mail, directory, ca, message).await {
+        Err(failure) if failure.cause == Cause::Rejected && mail.to.len() > 1 => failure,
+        result => return result,
+    };
+    for to in mail.to.iter().take(SEPARATE_MAX) {
+        let single = Mail { to: vec![to.clone()], ..mail.clone() };
+        if let Ok(Ok(receipt)) =
+            tokio::time::timeout_at(deadline, submit(&single, directory, ca, message)).await
+        {
+            let deferred = mail.to.iter().map(recipient_id).filter(|id| *id != recipient_id(to)).collect();
+            let warning = Some(format!("only some recipients were accepted: {}", failure.error));
+            return Ok(Receipt { warning, deferred, ..receipt });
+        }
+    }
+    Err(failure)
+}
+
+async fn submit(
     mail: &Mail,
     directory: Option<&Path>,
     ca: Option<&Path>,

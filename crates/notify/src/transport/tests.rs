@@ -18,6 +18,7 @@ async fn exchange(keys: &str, response: &str) -> (Result<Receipt, Failure>, Stri
     let target = target(&keys.replace("ADDRESS", &address));
     let server = async {
         let (mut stream, _) = listener.accept().await.unwrap();
+        drop(listener);
         let mut received = Vec::new();
         if !matches!(target.method, Method::Email(_)) {
             received.push(stream.read_u8().await.unwrap());

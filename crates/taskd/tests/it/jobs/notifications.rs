@@ -38,6 +38,7 @@ async fn http(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
 }
 
 /// Stores each mail after its accepted recipients. Defers `grey@` until the first mail, rejects `gone@`, and disconnects at `typo@`.
+/// Rejects the whole mail if it is also for `unverified@`.
 async fn smtp(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
     stream.write_all(b"220 mock\r\n").await.ok()?;
     let mut recipients = String::new();
@@ -54,6 +55,9 @@ async fn smtp(mut stream: BufReader<TcpStream>, inbox: Inbox) -> Option<()> {
         } else if line == "DATA\r\n" {
             stream.write_all(b"354 continue\r\n").await.ok()?;
             let mail = read_until(&mut stream, "\r\n.\r\n").await?;
+            if recipients.contains("unverified@") {
+                return stream.write_all(b"554 address is not verified\r\n").await.ok();
+            }
             inbox.lock().unwrap().push(format!("{recipients}{mail}"));
         }
         stream.write_all(if is_deferred { b"450 no\r\n" } else { b"250 ok\r\n" }).await.ok()?;
@@ -312,6 +316,49 @@ async fn a_rejected_recipient_remains_noted_after_a_deferred_one_has_received_th
         let status = cluster.cli(&["cluster", "status", "-o", "json"]).await.stdout;
         (status.contains("target mail: only some recipients") && status.contains("unknown user"))
             .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_test_is_reported_by_later_leaders_until_one_succeeds() {
+    let mut servers = JoinSet::new();
+    let (webhook, _posts) = serve(&mut servers, http).await;
+    let mut cluster = Cluster::start(1).await;
+    apply(&cluster, &format!("[notify.ops]\nwebhook = 'http://{webhook}'\nevents = ['failed']")).await;
+    for is_failing in [true, false] {
+        assert_eq!(cluster.cli(&["notify", "test", "ops"]).await.code != 0, is_failing);
+        // Listing stores the result, and the task commits it.
+        assert_eq!(cluster.cli(&["notify", "list"]).await.code, 0);
+        cluster.submit(&["--", "true"]).await;
+        assert!(cluster.nodes[0].stop().await.0.success());
+        cluster.nodes[0].spawn();
+        let list = until("the targets are listed", SOON, async || {
+            let list = run_at(&cluster.nodes[0].address, &["notify", "list"]).await;
+            (list.code == 0).then_some(list.stdout)
+        })
+        .await;
+        assert_eq!(list.contains("ops: HTTP 500"), is_failing, "{list}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recipient_for_which_the_whole_mail_is_rejected_blocks_no_other() {
+    let mut servers = JoinSet::new();
+    let (mailer, mails) = serve(&mut servers, smtp).await;
+    let cluster = Cluster::start(1).await;
+    let keys =
+        "email = ['unverified@example.test', 'a@example.test', 'b@example.test']\nfrom = 't@example.test'";
+    let job = "job.check.step.only.command = ['false']";
+    apply(&cluster, &format!("{job}\n[notify.mail]\n{keys}\nsmtp = 'smtp://{mailer}'\ninterval = '0s'"))
+        .await;
+    assert_eq!(cluster.cli(&["job", "run", "check"]).await.code, 0);
+    for (index, recipient) in ["RCPT TO:<a@", "RCPT TO:<b@"].into_iter().enumerate() {
+        let mail = message(&mails, index).await;
+        assert!(mail.starts_with(recipient) && mail.matches("RCPT").count() == 1, "{mail}");
+    }
+    until("the rejection is reported", SOON, async || {
+        cluster.cli(&["notify", "list"]).await.stdout.contains("address is not verified").then_some(())
     })
     .await;
 }

@@ -2,7 +2,7 @@
 
 use proto::config::Workload;
 use proto::job::Job;
-use proto::notify::{Event, Route};
+use proto::notify::{DeliveryError, Event, Route};
 use proto::task::{Condition, TaskSpec};
 
 use super::fixture::{Leader, call, command, step, workload};
@@ -167,4 +167,26 @@ fn notices_for_a_deferred_recipient_survive_the_leader_and_yield_to_new_ones() {
     assert_eq!(reason(&mut leader), "exit 1 (attempt 1)");
     let notices = leader.core().notices().notices_of("ops");
     assert!(notices.len() == 256 && notices.iter().all(|notice| notice.deferred == [7]));
+    for _ in 0..2 {
+        leader.core().discard_notices("ops", &[(notices[0].id, 1)]);
+    }
+    let state = leader.core().update_targets([].into()).remove("ops").unwrap();
+    assert_eq!((state.pending, state.discarded, state.discarded_ms.is_some()), (255, 45, true));
+}
+
+#[test]
+fn the_error_of_a_target_outlasts_leaders_and_revisions_but_not_the_target() {
+    let config = subscribed(Route::default());
+    let mut leader = Leader::new(config.clone());
+    let error = Some(DeliveryError { message: "refused".to_owned(), ..DeliveryError::default() });
+    leader.core().update_targets([("ops".to_owned(), error.clone())].into());
+    leader.settle();
+    leader.fail_over();
+    leader.configure(config.clone());
+    assert_eq!(leader.core().update_targets([].into())["ops"].error, error);
+    let mut without = config.clone();
+    without.routes.remove("ops");
+    leader.configure(without);
+    leader.configure(config);
+    assert_eq!(leader.core().update_targets([].into())["ops"].error, None);
 }
