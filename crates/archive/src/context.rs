@@ -52,6 +52,8 @@ pub(crate) struct Context {
     /// The dispatcher's backlog, while this node leads.
     pub(crate) backlog: watch::Sender<Option<Backlog>>,
     pub(crate) backlog_outputs: AtomicU64,
+    /// The time in the name of this node's latest gap file, in Unix milliseconds.
+    pub(crate) gap_ms: lifecycle::Mutex<u64>,
     pub(crate) flushes: watch::Sender<Flushes>,
     /// Wakes the loop that uploads tasks.
     pub(crate) flush_requested: Notify,
@@ -82,6 +84,7 @@ impl Context {
             cursor_file: Blocking::new(1),
             backlog: watch::Sender::new(None),
             backlog_outputs: AtomicU64::new(0),
+            gap_ms: lifecycle::Mutex::default(),
             flushes: watch::Sender::new(Flushes::default()),
             flush_requested: Notify::new(),
             manifest_turn: Mutex::new(()),

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::context::Context;
 use crate::health::Activity;
 use crate::manifest;
-use crate::query::Queries;
+use crate::query::{GAP_WARNING, Queries};
 use crate::upload::tasks;
 
 /// The deadline of a call. It leaves the index time to report why it is incomplete.
@@ -74,8 +74,17 @@ impl Handle {
     /// # Errors
     /// Fails with `Invalid` if the cursor is malformed.
     pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        let period = filter.ended_since_ms.max(filter.since_ms).unwrap_or(0)
+            ..filter.ended_until_ms.unwrap_or(u64::MAX);
+        // The index has a gap only after the storage has accepted it.
+        let gap = self.context.backlog.borrow().as_ref().and_then(|backlog| backlog.gap);
+        let has_gap = gap.is_some_and(|gap| gap.until_ms >= period.start && gap.from_ms < period.end);
         let queries = self.queries.clone();
-        self.query(async move { queries.list(filter).await }.boxed()).await
+        let mut page = self.query(async move { queries.list(filter).await }.boxed()).await?;
+        if has_gap && !page.warnings.iter().any(|warning| warning == GAP_WARNING) {
+            page.warnings.push(GAP_WARNING.to_owned());
+        }
+        Ok(page)
     }
 
     /// Like [`list`](Self::list), for the tasks of `owner` if it is set. The cursor then names no task of another owner.

@@ -5,6 +5,8 @@ use std::fmt;
 use proto::{ClusterId, Epoch, NodeId};
 
 pub(crate) const DAY_MS: u64 = 86_400_000;
+/// The time by which the clocks of two nodes may differ, and thus by which a file's name may precede its records, in milliseconds.
+pub(crate) const CLOCK_SKEW_MS: u64 = 300_000;
 /// The latest time that a name can contain. Times have 13 digits, so that names sort by time.
 const AT_MS_MAX: u64 = 9_999_999_999_999;
 

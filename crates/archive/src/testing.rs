@@ -61,6 +61,8 @@ pub(crate) struct Supply {
     pub(crate) predecessors: Vec<ClusterId>,
     pub(crate) identities: Vec<Identity>,
     pub(crate) has_archived: bool,
+    /// The gap that the dispatcher has yet to offer in a batch.
+    pub(crate) backlog_gap: Option<Gap>,
     pub(crate) leader_archive: Option<ArchiveStatus>,
     pub(crate) rejected: Vec<TaskId>,
     pub(crate) batch: Option<Batch>,
@@ -111,6 +113,7 @@ impl Sources for Fake {
                 predecessors: supply.predecessors.clone(),
                 identities: supply.identities.clone(),
                 has_archived: supply.has_archived,
+                gap: supply.backlog_gap,
                 ..Backlog::default()
             })
         })

@@ -154,6 +154,26 @@ async fn output_is_confirmed_once_after_all_of_its_files_are_stored() {
 }
 
 #[tokio::test]
+async fn a_list_warns_about_a_gap_that_is_not_archived_yet() {
+    let fixture = Fixture::new();
+    fixture.fake.supply().backlog_gap = Some(proto::archive::gap(1, 0, 5..=5));
+    let archive = Archive::new(fixture.options.clone()).start();
+    let (handle, deadline) = (archive.handle(), Instant::now() + Duration::from_secs(60));
+    until("the gap is known", || !handle.status().gaps.is_empty()).await;
+    for (since_ms, expected) in [(5, 1), (6, 0)] {
+        let filter = proto::api::ListFilter { ended_since_ms: Some(since_ms), ..Default::default() };
+        let page = loop {
+            match handle.list(filter.clone()).await {
+                Ok(page) => break page,
+                Err(error) => assert!(Instant::now() < deadline, "{error:?}"),
+            }
+        };
+        assert_eq!(page.warnings.len(), expected);
+    }
+    let _stopped = archive.stop(Duration::from_secs(60)).await;
+}
+
+#[tokio::test]
 async fn a_failed_read_of_output_is_reported_and_loses_no_gap() {
     let fixture = Fixture::new();
     fixture.fake.supply().output_gap = Some(GAP);

@@ -112,8 +112,8 @@ fn describe(archive: &ArchiveStatus) -> String {
 }
 
 fn gap(gap: &Gap) -> String {
-    let missing =
-        [(gap.tasks, "task"), (gap.outputs, "output")].into_iter().filter(|(number, _)| *number > 0);
+    let missing = [(gap.tasks, "task"), (gap.outputs, "output"), (gap.audit_entries, "audit record")];
+    let missing = missing.into_iter().filter(|(number, _)| *number > 0);
     let missing: Vec<_> = missing.map(|(number, noun)| counted(number, noun)).collect();
     format!(
         "{} from {} to {}",
@@ -169,7 +169,8 @@ pub(super) async fn explain_history(client: &Client) {
     let Some(status) = status_for_hint(client).await else { return };
     match status.archive {
         None => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
-        Some(archive) if !archive.corrupt_files.is_empty() => {
+        // A later leader includes this warning in the list.
+        Some(archive) if !archive.corrupt_files.is_empty() && status.level < Some(proto::level::FOURTH) => {
             output::say("note: corrupt files in the archive were skipped (see taskd archive status)");
         }
         Some(_) => {}

@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
     };
     let has_period =
         filter.since_ms.or(filter.until_ms).or(filter.ended_since_ms).or(filter.ended_until_ms).is_some();
-    let TaskPage { tasks, total, next } = pages(client, filter, args.limit).await?;
+    let TaskPage { tasks, total, next, warnings } = pages(client, filter, args.limit).await?;
     let text = || {
         // On a terminal, short IDs make room for the duration. Scripts get whole IDs and titles of unchanged length.
         let is_terminal = std::io::stdout().is_terminal();
@@ -63,7 +63,13 @@ pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Res
         fit(&mut rows, if is_terminal { HEADER.len() } else { TITLE_COLUMN });
         table(&HEADER, &rows)
     };
-    let structured = || serde_json::json!({ "tasks": tasks.iter().map(json).collect::<Vec<_>>(), "total": total, "next": next });
+    let structured = || {
+        let mut page = serde_json::json!({ "tasks": tasks.iter().map(json).collect::<Vec<_>>(), "total": total, "next": next });
+        if !warnings.is_empty() {
+            page["warnings"] = serde_json::json!(warnings);
+        }
+        page
+    };
     output.either(structured, text)?;
     if let (false, Some(next)) = (output.is_json(), &next) {
         let shown = match total {
@@ -121,20 +127,28 @@ fn history_table(tasks: &[TaskView], mut rows: Vec<(Tone, Vec<String>)>) -> Stri
     table(&header, &rows)
 }
 
-/// Lists up to `limit` tasks. Continues after empty pages, because a node scans a limited number of tasks for each page.
+/// Lists up to `limit` tasks, and warns if some may be missing. Continues after empty pages, because a node scans a limited number
+/// of tasks for each page.
 pub(super) async fn pages(
     client: &Client,
     mut filter: ListFilter,
     limit: u32,
 ) -> Result<TaskPage, CallError> {
     let mut tasks: Vec<TaskView> = Vec::new();
+    let mut warnings = Vec::new();
     loop {
         let left = limit.saturating_sub(u32::try_from(tasks.len()).unwrap_or(u32::MAX));
         filter.limit = Some(left.min(PAGE));
         let page = client.list(filter.clone()).await?;
         tasks.extend(page.tasks);
+        for warning in page.warnings {
+            if !warnings.contains(&warning) {
+                output::say(&format!("taskd: {}", output::clean(&warning)));
+                warnings.push(warning);
+            }
+        }
         if page.next.is_none() || tasks.len() >= limit as usize {
-            return Ok(TaskPage { tasks, total: page.total, next: page.next });
+            return Ok(TaskPage { tasks, total: page.total, next: page.next, warnings });
         }
         filter.after = page.next;
     }

@@ -194,20 +194,23 @@ fn corruption(input: &StatusInput) -> Option<Finding> {
 
 fn gap(input: &StatusInput, archive: &ArchiveStatus) -> Option<(bool, Finding)> {
     let recent = || archive.gaps.iter().filter(|gap| age(input, gap.until_ms) <= GAP_NOTE_AGE);
-    let Gap { tasks, outputs, until_ms, .. } =
+    let Gap { tasks, outputs, audit_entries, until_ms, .. } =
         recent().fold(None, |all, gap| Some(proto::archive::merge_gaps(*gap, all)))?;
-    let (missing, key) = match (tasks, outputs) {
-        (0, _) => (format!("output of {}", counted(outputs, "attempt")), "tasks.output_retention_bytes"),
-        (_, 0) => (counted(tasks, "task"), "archive.backlog_bytes"),
-        _ => (
-            format!("{} and output of {}", counted(tasks, "task"), counted(outputs, "attempt")),
-            "archive.backlog_bytes",
-        ),
+    let missing = [
+        (tasks > 0).then(|| counted(tasks, "task")),
+        (outputs > 0).then(|| format!("output of {}", counted(outputs, "attempt"))),
+        (audit_entries > 0).then(|| counted(audit_entries, "audit record")),
+    ];
+    let missing = text::and(&Vec::from_iter(missing.into_iter().flatten()));
+    let advice = match (tasks, outputs) {
+        (0, 0) => "find out why the storage rejects some uploads",
+        (0, _) => "keep the storage available or raise tasks.output_retention_bytes",
+        _ => "keep the storage available or raise archive.backlog_bytes",
     };
     let words =
         format!("the archive is missing {missing}, most recently from {} ago", span(age(input, until_ms)));
     let remedy = Remedy::typed("taskd archive status", |status| {
-        format!("{status} lists the gaps; to prevent more, keep the storage available or raise {key}")
+        format!("{status} lists the gaps; to prevent more, {advice}")
     });
     let is_problem = recent().any(|gap| gap.tasks > 0 && age(input, gap.until_ms) <= GAP_FINDING_AGE);
     Some((is_problem, Finding::new(words, remedy)))

@@ -397,6 +397,9 @@ pub struct TaskPage {
     /// The cursor for the next page. Not set on the last page.
     #[serde(default)]
     pub next: Option<String>,
+    /// The reasons why matching tasks may be missing from this page or an earlier one, each as a sentence. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// An explanation of a task's current state.

@@ -63,15 +63,22 @@ pub struct Gap {
     pub tasks: u64,
     /// The number of attempts whose output is missing or incomplete.
     pub outputs: u64,
+    /// The number of audit entries that the storage has rejected. Omitted if there are none.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub audit_entries: u64,
     /// The time at which the first of them finished, in Unix milliseconds.
     pub from_ms: u64,
     /// The time at which the last of them finished, in Unix milliseconds.
     pub until_ms: u64,
 }
 
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 /// Creates a [`Gap`] of `tasks` and `outputs` that finished within `period_ms`.
 pub const fn gap(tasks: u64, outputs: u64, period_ms: RangeInclusive<u64>) -> Gap {
-    Gap { tasks, outputs, from_ms: *period_ms.start(), until_ms: *period_ms.end() }
+    Gap { tasks, outputs, audit_entries: 0, from_ms: *period_ms.start(), until_ms: *period_ms.end() }
 }
 
 /// Returns the gap that covers `one` and `other`.
@@ -79,6 +86,7 @@ pub fn merge_gaps(one: Gap, other: Option<Gap>) -> Gap {
     other.map_or(one, |other| Gap {
         tasks: one.tasks.saturating_add(other.tasks),
         outputs: one.outputs.saturating_add(other.outputs),
+        audit_entries: one.audit_entries.saturating_add(other.audit_entries),
         from_ms: one.from_ms.min(other.from_ms),
         until_ms: one.until_ms.max(other.until_ms),
     })

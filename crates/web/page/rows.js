@@ -21,6 +21,7 @@ export const found = {
   busy: null, // aborts the request that runs
   first: null, // ends when the first page is there
   problem: "",
+  warnings: [], // the reasons why matching tasks may be missing
   marked: new Map(), // selected rows by id
   every: null, // or all that match: how many of them can have each order
   waits: false, // true while newer tasks are not shown, so that no row moves
@@ -67,7 +68,7 @@ async function page(cursor) {
   try {
     const { problem } = isHistory() ? dateRange() : {};
     if (problem) throw new Error(problem);
-    const [{ tasks, total, next }, named] = await Promise.all([
+    const [{ tasks, total, next, warnings = [] }, named] = await Promise.all([
       listTasks({ ...conditions(s.filter), ...historyFilter(), cursor, limit: PAGE }, stepFilter(), abort.signal),
       cursor || !ID.test(s.filter.q ?? "") ? null : byId(s.filter.q, abort.signal),
     ]);
@@ -77,13 +78,14 @@ async function page(cursor) {
     if (!cursor) Object.assign(found, { rows: named ? [brief(named)] : [], ids: new Map(), emptyPages: 0, readAt: now() });
     found.emptyPages = rows.length > 0 ? 0 : found.emptyPages + 1;
     found.rows.push(...rows);
+    found.warnings = [...new Set([...(cursor ? found.warnings : []), ...warnings])];
     for (const row of found.rows.slice(-rows.length - 1)) found.ids.set(row.id, row);
     Object.assign(found, { next, total: named ? null : total, problem: "", fresh: true });
   } catch (error) {
     if (abort.signal.aborted) return;
     found.problem = error.message;
     // The rows of the previous filter would look like the result of this one.
-    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map() });
+    if (!found.fresh) Object.assign(found, { rows: [], ids: new Map(), warnings: [] });
   } finally {
     if (found.busy === abort) found.busy = null;
     draw();

@@ -48,6 +48,7 @@ function modes() {
     </nav>
     ${isHistory() ? dateFields() : nothing}
     ${isHistory() && !s.status.archive ? html`<p class="dim">No archive is configured (<code>archive.url</code>), so purged tasks are not listed.</p>` : nothing}
+    ${found.warnings.map((warning) => html`<p role="status">Warning: ${warning}.</p>`)}
   </div>`;
 }
 

@@ -55,6 +55,7 @@ interface TaskView {
 interface TaskPage {
   tasks: TaskView[];
   next?: string | null;
+  warnings?: string[];
 }
 
 interface Why {

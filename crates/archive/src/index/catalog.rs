@@ -9,7 +9,7 @@ use rusqlite::{Connection, Row, params};
 
 use super::database::{exists, int, parsed, select, uint};
 use super::{Error, Index};
-use crate::layout::{DAY_MS, FileName};
+use crate::layout::{CLOCK_SKEW_MS, DAY_MS, FileName, Stream};
 
 /// The number of corrupt files and of gaps that the status lists.
 const LISTED_MAX: i64 = 20;
@@ -32,7 +32,7 @@ impl Summary {
         let oldest = "SELECT oldest_ms FROM files WHERE oldest_ms IS NOT NULL ORDER BY oldest_ms LIMIT 1";
         let corrupt =
             "SELECT path FROM files INDEXED BY corrupt_files WHERE is_corrupt ORDER BY at_ms DESC LIMIT ?1";
-        let gaps = "SELECT tasks, outputs, from_ms, until_ms FROM gaps ORDER BY until_ms DESC LIMIT ?1";
+        let gaps = "SELECT tasks, outputs, from_ms, until_ms, audit_entries FROM distinct_gaps ORDER BY until_ms DESC LIMIT ?1";
         Ok(Self {
             records: totals.iter().map(|(records, _)| records).sum(),
             bytes: totals.iter().map(|(_, bytes)| bytes).sum(),
@@ -92,9 +92,33 @@ impl Index {
 
     /// Returns the number of tasks in the gaps that overlap `period`.
     pub(crate) async fn missing_tasks(&self, period: Range<u64>) -> Result<u64, Error> {
-        let sql = "SELECT total(tasks) FROM gaps WHERE until_ms >= ?1 AND from_ms < ?2";
+        let sql = "SELECT total(tasks) FROM distinct_gaps WHERE until_ms >= ?1 AND from_ms < ?2";
         let values = (int(period.start), int(period.end));
         self.read(move |db| db.query_row(sql, values, |row| row.get::<_, f64>(0)).map(|sum| sum as u64)).await
+    }
+
+    /// Returns the files that report gaps in the audit log within `period`.
+    pub(crate) async fn audit_gaps(&self, period: Range<u64>) -> Result<Vec<FileName>, Error> {
+        let sql = "SELECT path FROM gaps JOIN files ON files.id = gaps.file
+            WHERE audit_entries > 0 AND until_ms >= ?1 AND from_ms < ?2 ORDER BY until_ms DESC LIMIT ?3";
+        self.read(move |db| {
+            select(db, sql, params![int(period.start), int(period.end), LISTED_MAX], |row| {
+                parsed(row, 0, FileName::parse)
+            })
+        })
+        .await
+    }
+
+    /// Returns the newest corrupt or unreadable files of `stream` that may contain records from `since_ms` on.
+    pub(crate) async fn skipped_files(&self, stream: Stream, since_ms: u64) -> Result<Vec<FileName>, Error> {
+        let sql = "SELECT path FROM files INDEXED BY corrupt_files
+            WHERE is_corrupt AND at_ms >= ?1 AND instr(path, ?2) ORDER BY at_ms DESC LIMIT ?3";
+        let (since_ms, directory) =
+            (int(since_ms.saturating_sub(CLOCK_SKEW_MS)), format!("/{}/", stream.as_str()));
+        self.read(move |db| {
+            select(db, sql, params![since_ms, directory, LISTED_MAX], |row| parsed(row, 0, FileName::parse))
+        })
+        .await
     }
 
     /// Returns the indexed files whose names have a time in `period`.
@@ -126,5 +150,7 @@ impl Index {
 }
 
 fn gap(row: &Row<'_>) -> rusqlite::Result<Gap> {
-    Ok(proto::archive::gap(uint(row, 0)?, uint(row, 1)?, uint(row, 2)?..=uint(row, 3)?))
+    let mut gap = proto::archive::gap(uint(row, 0)?, uint(row, 1)?, uint(row, 2)?..=uint(row, 3)?);
+    gap.audit_entries = uint(row, 4)?;
+    Ok(gap)
 }

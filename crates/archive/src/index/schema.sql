@@ -92,7 +92,12 @@ CREATE TABLE gaps (
     from_ms INTEGER NOT NULL,
     until_ms INTEGER NOT NULL,
     tasks INTEGER NOT NULL,
-    outputs INTEGER NOT NULL
+    outputs INTEGER NOT NULL,
+    audit_entries INTEGER NOT NULL
 );
 CREATE INDEX gaps_by_time ON gaps (until_ms);
 CREATE INDEX gaps_by_file ON gaps (file);
+
+-- A repeated batch can store its gap both in a part and in the whole file, whose names have the same time.
+CREATE VIEW distinct_gaps AS
+    SELECT DISTINCT at_ms, from_ms, until_ms, tasks, outputs, audit_entries FROM gaps JOIN files ON files.id = gaps.file;

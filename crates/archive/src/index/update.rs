@@ -91,8 +91,15 @@ fn insert_file(
             documents.push((insert_span(db, file, &range, &span)?, span.terms));
         }
         for gap in rows.gaps {
-            let values = params![file, int(gap.from_ms), int(gap.until_ms), int(gap.tasks), int(gap.outputs)];
-            execute(db, "INSERT INTO gaps VALUES (?1, ?2, ?3, ?4, ?5)", values)?;
+            let values = params![
+                file,
+                int(gap.from_ms),
+                int(gap.until_ms),
+                int(gap.tasks),
+                int(gap.outputs),
+                int(gap.audit_entries)
+            ];
+            execute(db, "INSERT INTO gaps VALUES (?1, ?2, ?3, ?4, ?5, ?6)", values)?;
         }
     }
     Ok(())

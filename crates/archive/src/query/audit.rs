@@ -5,12 +5,13 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use proto::api::ApiError;
-use proto::audit::{AuditEntry, AuditFilter, AuditPage, ENTRIES_MAX};
+use proto::audit::{AuditEntry, AuditFilter, AuditGap, AuditPage, ENTRIES_MAX};
 
 use super::Queries;
 use super::walk::{Key, Walk};
 use crate::format;
 use crate::index::{Expression, Search, TIME_MS_MAX};
+use crate::layout::{Stream, Writer};
 
 /// The default number of entries on a page.
 const ENTRIES: u32 = 100;
@@ -23,7 +24,7 @@ impl Queries {
     pub(crate) async fn audit(&self, filter: AuditFilter) -> Result<AuditPage, ApiError> {
         let limit = filter.limit.unwrap_or(ENTRIES).min(ENTRIES_MAX) as usize;
         let period = filter.since_ms.unwrap_or(0)..filter.until_ms.unwrap_or(u64::MAX);
-        let search = Search { period, ..Search::new(Expression::audit(&filter)) };
+        let search = Search { period: period.clone(), ..Search::new(Expression::audit(&filter)) };
         // Other nodes upload their own entries.
         self.index.catch_up().await?;
         let mut walk = Walk::new(&self.index, search, None, limit.max(1)).await?;
@@ -44,6 +45,26 @@ impl Queries {
                 break;
             }
             page.entries.push(entry);
+        }
+        let since_ms = page.entries.last().filter(|_| page.more).map_or(period.start, |entry| entry.at_ms);
+        let incomplete = [
+            (
+                self.index.skipped_files(Stream::Audit, since_ms).await?,
+                "has archived entries in a corrupt or unreadable file",
+            ),
+            (
+                self.index.audit_gaps(since_ms..period.end).await?,
+                "has entries that the archive's storage rejected, which only its own log contains",
+            ),
+        ];
+        for (files, why) in incomplete {
+            for file in files {
+                let Writer::Node(node) = file.writer else { continue };
+                let gap = AuditGap { node, why: why.to_owned() };
+                if !page.missing.contains(&gap) {
+                    page.missing.push(gap);
+                }
+            }
         }
         Ok(page)
     }

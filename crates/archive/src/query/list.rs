@@ -11,12 +11,16 @@ use super::Queries;
 use super::walk::{Key, Walk};
 use crate::format;
 use crate::index::{Block, Expression, Search, Version};
+use crate::layout::{CLOCK_SKEW_MS, Stream};
 
 /// The number of tasks on a page.
 const PAGE_TASKS_MAX: usize = 1_000;
 
 /// The size of a page as JSON, in bytes. It leaves room in the frame for the tasks that the dispatcher adds.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
+
+const SKIPPED_WARNING: &str = "the list may be incomplete, because corrupt or unreadable files in the archive were skipped (see taskd archive status)";
+pub(crate) const GAP_WARNING: &str = "the list may be incomplete, because some tasks of this period were never archived (see taskd archive status)";
 
 impl Queries {
     /// Returns the newest record of each task that matches `filter`, most recently finished first. A page may be short or empty
@@ -39,6 +43,9 @@ impl Queries {
             submitted: filter.since_ms.unwrap_or(0)..filter.until_ms.unwrap_or(u64::MAX),
         };
         self.index.refresh().await?;
+        let period = search.period.start.max(search.submitted.start)..search.period.end;
+        // A file can become readable or unreadable during the search.
+        let mut skipped = self.index.skipped_files(Stream::Tasks, period.start).await?;
         let mut walk = Walk::<TaskView>::new(&self.index, search, after, limit).await?;
         let filter = Arc::new(filter);
         while let Some(blocks) = walk.next_blocks().await? {
@@ -70,8 +77,14 @@ impl Queries {
             }
             tasks.push(task);
         }
+        let since_ms = next.map_or(0, |(ms, _)| ms).max(period.start);
+        skipped.extend(self.index.skipped_files(Stream::Tasks, since_ms).await?);
+        let has_skipped = skipped.iter().any(|name| name.at_ms.saturating_add(CLOCK_SKEW_MS) >= since_ms);
+        let has_gap = self.index.missing_tasks(since_ms..period.end).await? > 0;
+        let warnings = [has_skipped.then_some(SKIPPED_WARNING), has_gap.then_some(GAP_WARNING)];
         Ok(TaskPage {
             tasks,
+            warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
             total: None,
             next: next.map(|(ms, id)| format!("e{ms}-{}", TaskId::from_u128(id))),
         })

@@ -13,6 +13,7 @@ mod tests;
 mod trends;
 mod walk;
 
+pub(crate) use self::list::GAP_WARNING;
 pub use self::runs::run_view;
 use crate::index::Index;
 

@@ -10,7 +10,7 @@ use proto::task::Attempt;
 use super::Queries;
 use crate::format::{self, OutputRow};
 use crate::index::{Author, Block, Error, Expression, Search};
-use crate::layout::{FileName, Stream, Writer};
+use crate::layout::{CLOCK_SKEW_MS, FileName, Stream, Writer};
 
 /// The size of a chunk, in bytes, as for output that a runner reads.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
@@ -20,9 +20,6 @@ const PIECES_MAX: u32 = 64;
 
 /// The number of times that a read is repeated because it has found files to be deleted or damaged.
 const REPEATS_MAX: usize = 16;
-
-/// The time by which a node's clock may be behind the leader's, in milliseconds.
-const CLOCK_SKEW_MS: u64 = 300_000;
 
 /// A chunk, and whether files that are not indexed yet could change it.
 #[derive(Debug)]

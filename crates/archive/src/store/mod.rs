@@ -129,7 +129,14 @@ impl Store {
         let within = TIMEOUT + Duration::from_secs(length as u64 / UPLOAD_RATE_MIN);
         self.run("write to", &day, within, async {
             let (objects, key) = self.open(&format!("{day}/probe"), Access::Upload(length as u64)).await?;
-            self.write(&*objects, &key, vec![0_u8; length].into(), PutMode::Overwrite).await?;
+            // The request is conditional like that of a data file, because the condition may be what the server rejects.
+            let bytes = Bytes::from(vec![0_u8; length]);
+            match self.write(&*objects, &key, bytes.clone(), PutMode::Create).await {
+                Err(error) if matches!(error.kind, Kind::Exists | Kind::Unsupported) => {
+                    self.write(&*objects, &key, bytes, PutMode::Overwrite).await?;
+                }
+                written => written?,
+            }
             // Readers ignore the file if it remains.
             let _ = objects.delete(&key).await;
             Ok(())

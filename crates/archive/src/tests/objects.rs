@@ -2,6 +2,8 @@
 
 use proto::TaskId;
 use proto::api::ListFilter;
+use proto::archive::TrendQuery;
+use proto::audit::AuditFilter;
 
 use super::bucket::{Bucket, unzip};
 use super::*;
@@ -66,7 +68,7 @@ async fn the_next_leader_completes_a_split_batch_without_duplicates() {
 
 #[tokio::test]
 async fn a_record_is_skipped_only_if_the_storage_accepts_others() {
-    for status in [403, 413] {
+    for status in [403, 413, 500] {
         let (bucket, fixture) = Bucket::start();
         offer(&fixture);
         fixture.fake.supply().pieces =
@@ -80,17 +82,78 @@ async fn a_record_is_skipped_only_if_the_storage_accepts_others() {
         assert!(output.drain(&context, CLUSTER).await.is_err());
         assert!(audit.drain(&context, CLUSTER).await.is_err());
 
-        bucket.reject(move |_, body| unzip(body).contains(":103,").then_some(status));
-        tasks::flush(&context, CLUSTER).await.unwrap();
-        output.drain(&context, CLUSTER).await.unwrap();
-        audit.drain(&context, CLUSTER).await.unwrap();
+        bucket.reject(move |head, body| {
+            (!head.contains("/gaps/") && unzip(body).contains(":103,")).then_some(status)
+        });
+        let streams = futures::future::try_join3(
+            Box::pin(tasks::flush(&context, CLUSTER)),
+            Box::pin(output.drain(&context, CLUSTER)),
+            Box::pin(audit.drain(&context, CLUSTER)),
+        );
+        streams.await.unwrap();
         assert_eq!(bucket.column("tasks", "finished_ms"), [101, 102, 104, 105, 106, 107, 108]);
         assert_eq!(fixture.fake.supply().rejected, [TaskId::from_u128(3)]);
         assert_eq!(bucket.column("output", "position"), [1, 3]);
-        assert_eq!(bucket.column("gaps", "outputs"), [1]);
+        assert_eq!(bucket.column("gaps", "outputs"), [0, 1]);
         assert_eq!(fixture.fake.supply().confirmed_output.len(), 3);
         assert_eq!(bucket.column("audit", "at_ms"), [1, 3]);
+        let test = Box::pin(async {
+            assert!(context.status().gaps.iter().any(|gap| (gap.audit_entries, gap.from_ms) == (1, 103)));
+            for (since_ms, missing) in [(103, 1), (104, 0)] {
+                let filter = AuditFilter { since_ms: Some(since_ms), ..AuditFilter::default() };
+                let page = Queries::new(context.index.clone()).audit(filter).await.unwrap();
+                assert_eq!(page.missing.len(), missing);
+            }
+        });
+        while_indexing(&context, test).await;
     }
+}
+
+#[tokio::test]
+async fn no_record_is_skipped_for_a_fault_that_is_not_its_own() {
+    let (bucket, fixture) = Bucket::start();
+    fixture.fake.offer(NOW_MS, vec![finished(1, Failed, 101)], None);
+    let context = open(&fixture).await;
+    for (part, status) in [("PUT", 500), ("if-none-match", 500), ("if-none-match", 400)] {
+        bucket.reject(move |head, _| head.contains(part).then_some(status));
+        assert!(tasks::flush(&context, CLUSTER).await.is_err(), "{part} {status}");
+    }
+    let mut probes = 0;
+    bucket.reject(move |head, body| {
+        probes += u32::from(head.starts_with("PUT") && head.contains("/probe "));
+        (probes < 3 && !unzip(body).is_empty()).then_some(500)
+    });
+    tasks::flush(&context, CLUSTER).await.unwrap();
+    assert_eq!(bucket.column("tasks", "finished_ms"), [101]);
+}
+
+#[tokio::test]
+async fn a_batch_that_is_stored_both_in_parts_and_whole_counts_once() {
+    let (bucket, fixture) = Bucket::start();
+    let all: Vec<_> = (1..=8_u64).map(|n| finished(n.into(), Failed, NOW_MS - n)).collect();
+    let gap = proto::archive::gap(1, 0, NOW_MS - 9..=NOW_MS - 9);
+    fixture.fake.offer(NOW_MS, all.clone(), Some(gap));
+    bucket.reject(|head, _| (head.starts_with("PUT") && head.contains("epoch_1.")).then_some(413));
+    tasks::flush(&open(&fixture).await, CLUSTER).await.unwrap();
+    // Release 0.3 repeats the batch like this.
+    for rows in [Rows::Tasks(all), Rows::Gaps(vec![gap])] {
+        let name = FileName { stream: rows.stream(), ..task_file(CLUSTER, NOW_MS, false) };
+        let file = Encoder::default().encode(rows).unwrap();
+        bucket.state().objects.insert(name.to_string(), file.bytes.to_vec());
+    }
+    assert_eq!((bucket.column("tasks", "finished_ms").len(), bucket.column("gaps", "tasks").len()), (16, 2));
+    let context = open(&fixture).await;
+    let queries = Queries::new(context.index.clone());
+    let test = Box::pin(async {
+        until("the duplicates are resolved", || !context.index.has_unresolved()).await;
+        let query =
+            TrendQuery { since_ms: Some(NOW_MS - 9), until_ms: Some(NOW_MS), ..TrendQuery::default() };
+        assert_eq!(queries.trends(query).await.unwrap().series[0].total.failed, 8);
+        let page = queries.list(ListFilter::default()).await.unwrap();
+        assert_eq!((page.tasks.len(), context.status().gaps), (8, vec![gap]));
+        assert!(page.warnings.concat().contains("never archived"));
+    });
+    while_indexing(&context, test).await;
 }
 
 #[tokio::test]
@@ -109,7 +172,10 @@ async fn an_unreadable_file_blocks_no_others_and_its_tasks_are_not_absent() {
         let (queries, id) = (Queries::new(context.index.clone()), TaskId::from_u128);
         let test = Box::pin(async {
             deny();
-            assert_eq!(queries.list(ListFilter::default()).await.unwrap().tasks.len(), 2);
+            let page = queries.list(ListFilter::default()).await.unwrap();
+            assert!(page.tasks.len() == 2 && page.warnings.concat().contains("unreadable"), "{page:?}");
+            let later = ListFilter { ended_since_ms: Some(NOW_MS + DAY_MS), ..ListFilter::default() };
+            assert!(queries.list(later).await.unwrap().warnings.is_empty());
             assert!(queries.find(id(1).to_string()).await.unwrap().is_some());
             assert_eq!(queries.find(id(2).to_string()).await.unwrap_err().kind, ApiErrorKind::Unknown);
             assert!(queries.find_all(vec![id(1)]).await.is_err(), "the file may contain its retry");
@@ -120,6 +186,7 @@ async fn an_unreadable_file_blocks_no_others_and_its_tasks_are_not_absent() {
             until("the file is read again", || context.status().error.is_none()).await;
             assert!(queries.find(id(2).to_string()).await.unwrap().is_some());
             assert!(context.status().corrupt_files.is_empty());
+            assert!(queries.list(ListFilter::default()).await.unwrap().warnings.is_empty());
         });
         while_indexing(&context, test).await;
     }

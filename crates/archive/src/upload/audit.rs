@@ -11,12 +11,12 @@ use proto::audit::AuditEntry;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::parts::Parts;
-use super::{Upload, decode, next_time, within};
+use super::parts::{Parts, Step};
+use super::{Upload, decode, next_time, node_file, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::Rows;
 use crate::health::Activity;
-use crate::layout::{FileName, Stream, Writer};
+use crate::layout::{FileName, Stream};
 use crate::store::Error;
 
 /// The amount of the log in one file, in bytes.
@@ -111,10 +111,15 @@ impl AuditUploader {
         while let Some(stream) = self.parts.stream() {
             self.part_ms = next_time(context, self.part_ms);
             at_ms = self.part_ms;
-            let writer = Writer::Node(context.options.node.clone());
-            let name = FileName { cluster, stream, at_ms, writer, is_bulk: false };
-            // A skipped entry remains in the node's own log.
-            Box::pin(self.parts.step(context, name)).await?;
+            let name = node_file(context, cluster, stream, at_ms, false);
+            if let Some(Step::Skipped(Rows::Audit(entries))) =
+                Box::pin(self.parts.step(context, name)).await?
+                && let Some(entry) = entries.first()
+            {
+                let mut gap = proto::archive::gap(0, 0, entry.at_ms..=entry.at_ms);
+                gap.audit_entries = 1;
+                self.parts.add(Rows::Gaps(vec![gap]));
+            }
         }
         self.save(context, Position { cursor: pending.end, at_ms, pending: None }).await?;
         Ok(is_more)
@@ -143,8 +148,7 @@ async fn write(
     entries: Vec<AuditEntry>,
     parts: &mut Parts,
 ) -> Result<(), Error> {
-    let writer = Writer::Node(context.options.node.clone());
-    let name = FileName { cluster: first, stream: Stream::Audit, at_ms, writer, is_bulk: false };
+    let name = node_file(context, first, Stream::Audit, at_ms, false);
     if entries.is_empty() || (first != current && context.store.exists(&name).await?) {
         return Ok(());
     }

@@ -8,6 +8,7 @@ pub(crate) mod tasks;
 use std::ops::Range;
 
 use bytes::Bytes;
+use proto::ClusterId;
 use tokio::time::timeout;
 
 pub(crate) use self::audit::AuditUploader;
@@ -15,7 +16,7 @@ pub(crate) use self::output::OutputUploader;
 use crate::context::{Context, SOURCE_TIMEOUT};
 use crate::format::{self, Encoded, Encoder, Rows};
 use crate::index;
-use crate::layout::{DAY_MS, FileName, Stream};
+use crate::layout::{DAY_MS, FileName, Stream, Writer};
 use crate::store::{Error, Put};
 
 /// An encoded file that has yet to be stored.
@@ -65,6 +66,23 @@ async fn decode(context: &Context, stream: Stream, file: Bytes) -> Result<Rows, 
 fn next_time(context: &Context, last_ms: u64) -> u64 {
     let now_ms = context.now_ms();
     if (now_ms..now_ms.saturating_add(DAY_MS)).contains(&last_ms) { last_ms + 1 } else { now_ms }
+}
+
+/// Returns the name of a node's next file, which has the time `at_ms` unless it contains a gap. Output and the audit log both write
+/// gaps, so those need a sequence of their own.
+fn node_file(
+    context: &Context,
+    cluster: ClusterId,
+    stream: Stream,
+    mut at_ms: u64,
+    is_bulk: bool,
+) -> FileName {
+    if stream == Stream::Gaps {
+        let mut last_ms = context.gap_ms.lock();
+        at_ms = at_ms.max(next_time(context, *last_ms));
+        *last_ms = at_ms;
+    }
+    FileName { cluster, stream, at_ms, writer: Writer::Node(context.options.node.clone()), is_bulk }
 }
 
 /// Applies the deadline to work inside the node.

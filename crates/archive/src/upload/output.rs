@@ -8,11 +8,11 @@ use proto::{AttemptId, ClusterId};
 use tokio::time::{Instant, sleep};
 
 use super::parts::{Parts, Step};
-use super::{Upload, decode, next_time, within};
+use super::{Upload, decode, next_time, node_file, within};
 use crate::context::{Context, POLL_INTERVAL};
 use crate::format::{self, OutputRow, Rows};
 use crate::health::Activity;
-use crate::layout::{FileName, Stream, Writer};
+use crate::layout::Stream;
 use crate::store::Error;
 
 /// The amount of output in one upload, in bytes. Even if JSON escapes all of it, the file stays below the size limit.
@@ -105,9 +105,8 @@ impl OutputUploader {
     async fn store_parts(&mut self, context: &Context, cluster: ClusterId) -> Result<(), Error> {
         while let Some(stream) = self.parts.stream() {
             self.last_ms = next_time(context, self.last_ms);
-            let (at_ms, writer) = (self.last_ms, Writer::Node(context.options.node.clone()));
-            let is_bulk = self.are_parts_bulk && stream == Stream::Output;
-            let name = FileName { cluster, stream, at_ms, writer, is_bulk };
+            let (at_ms, is_bulk) = (self.last_ms, self.are_parts_bulk && stream == Stream::Output);
+            let name = node_file(context, cluster, stream, at_ms, is_bulk);
             if let Some(Step::Skipped(Rows::Output(rows))) = Box::pin(self.parts.step(context, name)).await?
                 && let Some(row) = rows.first()
                 && self.skipped.replace(row.attempt) != Some(row.attempt)
@@ -153,13 +152,7 @@ impl OutputUploader {
         let mut pending = VecDeque::new();
         for (stream, is_bulk, is_empty, rows) in files {
             if !is_empty {
-                let name = FileName {
-                    cluster,
-                    stream,
-                    at_ms: self.last_ms,
-                    writer: Writer::Node(node.clone()),
-                    is_bulk,
-                };
+                let name = node_file(context, cluster, stream, self.last_ms, is_bulk);
                 pending.push_back(Upload::encode(context, name, rows).await?);
             }
         }

@@ -172,8 +172,12 @@ async fn write_parts(
     context: &Context,
     name: &FileName,
     mut number: u64,
-    rows: Rows,
+    mut rows: Rows,
 ) -> Result<Vec<TaskId>, Error> {
+    if let Rows::Tasks(tasks) = &mut rows {
+        // Release 0.3 ignores the parts if it repeats the batch. This flag makes every index count such tasks once.
+        tasks.iter_mut().for_each(|task| task.is_revised = true);
+    }
     let (mut parts, mut skipped) = (Parts::default(), Vec::new());
     parts.add(rows);
     while let Some(step) = Box::pin(parts.step(context, name.part(number))).await? {

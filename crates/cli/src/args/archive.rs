@@ -30,7 +30,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   {\"url\", \"id\", \"error\": text or null, \"failing_since_ms\", \"records\", \"bytes\",
    \"oldest_ms\", \"unindexed_files\", \"corrupt_files\": [NAME…], \"backlog_tasks\",
    \"backlog_bytes\", \"backlog_bytes_max\", \"backlog_outputs\",
-   \"gaps\": [{\"tasks\", \"outputs\", \"from_ms\", \"until_ms\"}…],
+   \"gaps\": [{\"tasks\", \"outputs\", \"audit_entries\" (if any), \"from_ms\",
+             \"until_ms\"}…],
    \"predecessors\": [{\"cluster\", \"is_adopted\": bool}…]}")]
     Status,
     /// Take over the archived files of an earlier cluster, so that this cluster's limits delete them

@@ -30,7 +30,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
                        or null if it is unknown}…]}
   list                 {\"tasks\": [TASK…], \"total\": number of matches, or null
                        if counting them would require a full scan,
-                       \"next\": cursor or null}
+                       \"next\": cursor or null,
+                       \"warnings\": [SENTENCE…] if tasks may be missing}
   show, cancel, retry, ack
                        TASK
   show --timeline      {\"id\", \"state\", \"timeline\": [EVENT…],

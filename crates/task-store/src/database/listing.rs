@@ -70,7 +70,12 @@ impl Database {
         // Tasks behind one that is older than `since_ms` by the greatest disorder are all too old.
         let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
 
-        let mut page = TaskPage { tasks: Vec::new(), total: self.total(filter, &states), next: None };
+        let mut page = TaskPage {
+            tasks: Vec::new(),
+            total: self.total(filter, &states),
+            next: None,
+            warnings: Vec::new(),
+        };
         let mut room = Page::default();
         let (mut visited, mut last) = (0, after);
         for (place, id) in self.walk(filter, &states, after, by_end) {

@@ -98,7 +98,12 @@ fn merge(live: TaskPage, archived: TaskPage, limit: usize) -> Result<TaskPage, A
         tasks.truncate(count);
         end = tasks.last().map(position);
     }
-    Ok(TaskPage { tasks, total: None, next: end.map(|(ms, id)| format!("e{ms}-{id}")) })
+    Ok(TaskPage {
+        tasks,
+        total: None,
+        next: end.map(|(ms, id)| format!("e{ms}-{id}")),
+        warnings: archived.warnings,
+    })
 }
 
 fn position(task: &TaskView) -> Position {
@@ -145,7 +150,12 @@ mod tests {
         let mut rest = (1..=30).rev().filter(|n| after.is_none_or(|after| position(&task(*n)) < after));
         let examined: Vec<_> = rest.by_ref().take(scanned).collect();
         let next = rest.next().and(examined.last()).map(|n| format!("e{}-{}", n / 3, task(*n).id));
-        TaskPage { tasks: examined.into_iter().filter(|n| has(*n)).map(task).collect(), total: None, next }
+        TaskPage {
+            tasks: examined.into_iter().filter(|n| has(*n)).map(task).collect(),
+            total: None,
+            next,
+            warnings: Vec::new(),
+        }
     }
 
     #[test]

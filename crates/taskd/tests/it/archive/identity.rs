@@ -55,4 +55,14 @@ async fn a_leader_waits_for_its_volume_until_an_operator_accepts_the_loss() {
     prints(&address, &["archive", "adopt", &id, "--yes"], 0, "adopted").await;
     archived(&after).await;
     prints(&address, &["archive", "status"], 0, "ok").await;
+
+    let day = fs::read_dir(volume.join(&id).join("tasks")).unwrap().next().unwrap().unwrap().path();
+    for file in fs::read_dir(day).unwrap() {
+        fs::write(file.unwrap().path(), "damaged").unwrap();
+    }
+    until("the list is reported as incomplete", SOON, async || {
+        let list = cluster.cli(&["task", "list", "--history", "-o", "json"]).await;
+        (list.stdout.contains("\"warnings\"") && list.stderr.contains("may be incomplete")).then_some(())
+    })
+    .await;
 }

@@ -138,6 +138,7 @@ impl Api for Fake {
             next: None,
             tasks: matching.into_iter().take(filter.limit.unwrap_or(50) as usize).collect(),
             total: Some(total),
+            warnings: Vec::new(),
         })
     }
 
