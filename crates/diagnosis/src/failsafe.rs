@@ -60,8 +60,9 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
             let silent = input.members.iter().filter(|member| member.phase == UNREACHABLE);
             let silent = names(silent.map(|member| &member.node));
             if let Some(remedy) = finding.remedy.as_mut().filter(|_| !silent.is_empty()) {
-                remedy.words +=
-                    &format!("; if taskd has stopped on {silent}, start it so that failsafe mode resumes");
+                remedy.words += &format!(
+                    "; if taskd has stopped on {silent}, start it, which resumes failsafe mode unless the machine has rebooted"
+                );
             }
             format!("failsafe mode is unavailable because {problem}, {lost}")
         }

@@ -182,7 +182,12 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     {
         let words =
             format!("{names} has been missing for {since}, and {} now has its address", successor.node);
-        let forget = |forget: &str| format!("if {names} was renamed or replaced, run {forget}");
+        let is_listed = input.failsafe.as_ref().is_some_and(|it| it.roster.contains(&absent.node));
+        let roster = format!(
+            "; failsafe mode also needs taskd node release {names}, once the old machine is powered off"
+        );
+        let roster = if is_listed { roster.as_str() } else { "" };
+        let forget = |forget: &str| format!("if {names} was renamed or replaced, run {forget}{roster}");
         return Some(Finding::new(words, Remedy::typed(format!("taskd node forget {names}"), forget)));
     }
     Some(match missing.as_slice() {

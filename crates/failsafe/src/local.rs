@@ -27,8 +27,8 @@ pub(crate) struct Local {
     promise: Duration,
     /// True if the file makes the next daemon wait for this daemon's promises.
     may_promise: bool,
-    /// True after a reboot, until the disk has been compared with the node's entry on the roster.
-    has_rebooted: bool,
+    /// True after a reboot or a restore, until the disk has been compared with the node's entry on the roster.
+    may_be_outdated: bool,
     warnings: LogLimiter,
 }
 
@@ -56,7 +56,7 @@ impl Local {
             copy: None,
             promise: Duration::ZERO,
             may_promise: false,
-            has_rebooted: false,
+            may_be_outdated: false,
             warnings,
         };
         if let Some(stored) = stored {
@@ -78,26 +78,36 @@ impl Local {
 
         let options = self.handle.options();
         let previous = previous_owner(&stored, &options.owner);
-        match options.owner.succession(&previous) {
-            Succession::Restarted => {
+        let succession = options.owner.succession(&previous);
+        // An embedded keeper is restored together with the file.
+        let is_restored = self.file.was_altered() && !options.owner.has_keeper;
+        let is_distrusted = succession == Succession::Rebooted || is_restored;
+        match succession {
+            Succession::Restarted | Succession::Rebooted => {
                 (self.identity, self.former) = (stored.identity, stored.former);
-                self.copy = stored.roster.filter(|_| options.is_enabled);
-            }
-            Succession::Rebooted => {
-                (self.identity, self.former, self.has_rebooted) = (stored.identity, stored.former, true);
-                if options.is_enabled {
-                    self.assume_promises(options.settings.fence);
-                }
+                self.copy = stored.roster.filter(|_| options.is_enabled && !is_distrusted);
             }
             Succession::Renamed => {
                 tracing::info!(from = %previous.node, "this node was renamed, and retains its place on the roster");
                 (self.identity, self.former) = (stored.identity, stored.former.or(Some(previous.node)));
             }
-            Succession::Copied => tracing::warn!(
-                node = %previous.node,
-                address = previous.address,
-                "the data directory belonged to a node that may still be running; joining the roster as a new node"
-            ),
+            Succession::Copied => {
+                tracing::warn!(
+                    node = %previous.node,
+                    address = previous.address,
+                    "the data directory belonged to a node that may still be running; joining the roster as a new node"
+                );
+                return;
+            }
+        }
+        if is_restored {
+            tracing::warn!(
+                "roster.json was changed by another program; making no promises until ZooKeeper confirms the roster"
+            );
+        }
+        self.may_be_outdated = is_distrusted || stored.may_be_outdated;
+        if is_distrusted && options.is_enabled {
+            self.assume_promises(options.settings.fence);
         }
     }
 
@@ -105,7 +115,7 @@ impl Local {
     pub(crate) fn catch_up(&mut self, own: &Entry) {
         let longest = Duration::from_millis(own.promise_ms);
         let is_covered = self.handle.options().is_enabled && longest <= self.promise_max();
-        if std::mem::take(&mut self.has_rebooted) && !own.abstains && !is_covered {
+        if std::mem::take(&mut self.may_be_outdated) && !own.abstains && !is_covered {
             self.assume_promises(longest);
         }
     }
@@ -169,6 +179,7 @@ impl Local {
             revision: self.handle.ledger().lock().revision(),
             owner: Some(options.owner.clone()),
             former: self.former.clone(),
+            may_be_outdated: self.may_be_outdated,
         };
         let error = self.file.write(content).await.err();
         self.handle.published().disk_error =

@@ -181,7 +181,11 @@ fn create(path: &Path) -> io::Result<()> {
 fn restrict(path: &Path) -> io::Result<()> {
     let change = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for name in FILES {
-        if_exists(change(&path.join(name), 0o600))?;
+        let file = path.join(name);
+        // Even a change to the same mode updates the ctime, by which failsafe mode recognizes a restored roster.
+        if if_exists(fs::metadata(&file))?.is_some_and(|it| it.permissions().mode() & 0o7777 != 0o600) {
+            change(&file, 0o600)?;
+        }
     }
     let mode = fs::metadata(path)?.permissions().mode();
     // The right to pass, of the group and of others, as far as they lack it.

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The `addr_assign_type` of an address that the kernel generates at every boot.
 const RANDOM: &str = "1";
 
 /// Returns the MAC addresses of the machine's network adapters. Unlike the DMI UUID, they are readable without root.
 ///
-/// A container has no adapters. It is identified by the MAC addresses of its virtual interfaces.
+/// A container has no adapters. It is identified by the MAC addresses of its virtual interfaces, and by random ones only if it
+/// has no others.
 pub(crate) fn identifiers() -> BTreeSet<String> {
     identifiers_in(Path::new("/sys/class/net"))
 }
@@ -17,10 +18,13 @@ pub(crate) fn identifiers() -> BTreeSet<String> {
 fn identifiers_in(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let interfaces: Vec<_> = entries.map(|entry| entry.path()).collect();
-    let is_adapter =
-        |it: &&PathBuf| it.join("device").exists() && read(it, "addr_assign_type").as_deref() != Some(RANDOM);
-    let adapters: BTreeSet<_> = interfaces.iter().filter(is_adapter).filter_map(|it| mac(it)).collect();
-    if adapters.is_empty() { interfaces.iter().filter_map(|it| mac(it)).collect() } else { adapters }
+    let is_stable = |it: &Path| read(it, "addr_assign_type").as_deref() != Some(RANDOM);
+    let is_adapter = |it: &Path| it.join("device").exists() && is_stable(it);
+    let preferences: [&dyn Fn(&Path) -> bool; 3] = [&is_adapter, &is_stable, &|_| true];
+    let mut candidates = preferences.into_iter().map(|is_selected| -> BTreeSet<_> {
+        interfaces.iter().filter(|it| is_selected(it)).filter_map(|it| mac(it)).collect()
+    });
+    candidates.find(|addresses| !addresses.is_empty()).unwrap_or_default()
 }
 
 fn mac(interface: &Path) -> Option<String> {
@@ -48,7 +52,9 @@ mod tests {
             }
         };
         let found = || Vec::from_iter(identifiers_in(dir.path()));
-        add(&[("lo/address", "00:00"), ("veth/address", "02:01")]);
+        add(&[("lo/address", "00:00"), ("br0/address", "02:03"), ("br0/addr_assign_type", RANDOM)]);
+        assert_eq!(found(), ["02:03"]);
+        add(&[("veth/address", "02:01")]);
         assert_eq!(found(), ["02:01"]);
         add(&[("usb0/address", "02:02"), ("usb0/device", ""), ("usb0/addr_assign_type", RANDOM)]);
         add(&[("eth0/address", "0a:01"), ("eth0/device", "")]);

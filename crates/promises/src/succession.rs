@@ -41,8 +41,11 @@ impl Owner {
     pub fn succession(&self, previous: &Self) -> Succession {
         let has_stopped = self.has_keeper || self.lock.is_some() && self.lock == previous.lock;
         // A machine can gain or lose an interface. One common identifier is not enough, because some models all have the same one.
-        let is_same_machine =
+        let is_nested =
             self.machine.is_subset(&previous.machine) || previous.machine.is_subset(&self.machine);
+        // The empty set is nested in every set, but is no evidence. Release 0.3 recorded neither a lock nor identifiers.
+        let is_comparable = previous.lock.is_none() || self.machine.is_empty() == previous.machine.is_empty();
+        let is_same_machine = is_nested && is_comparable;
         match (self.node == previous.node, has_stopped) {
             (true, true) => Succession::Restarted,
             // A host name or an IP address can move to a clone, so an address is unique only within one machine.

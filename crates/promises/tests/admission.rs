@@ -209,11 +209,16 @@ fn a_daemon_continues_an_entry_only_with_evidence_that_its_owner_has_stopped() {
     for (current, expected) in rows {
         assert_eq!(current.succession(&previous), expected, "{current:?}");
     }
-    for (machine, is_same) in [("x", true), ("xyz", true), ("", true), ("xz", false), ("z", false)] {
+    for (machine, is_same) in [("x", true), ("xyz", true), ("", false), ("xz", false), ("z", false)] {
         let machine = machine.chars().map(String::from).collect();
         let current = Owner { machine, ..owner(1, "a", Some("reboot"), false) };
         let expected = if is_same { Succession::Rebooted } else { Succession::Copied };
         assert_eq!(current.succession(&previous), expected, "{current:?}");
+    }
+    let rebooted = owner(1, "a", Some("reboot"), false);
+    for (lock, expected) in [(Some("boot"), Succession::Copied), (None, Succession::Rebooted)] {
+        let unidentified = Owner { machine: [].into(), ..owner(1, "a", lock, false) };
+        assert_eq!(rebooted.succession(&unidentified), expected, "{lock:?}");
     }
     let unknown = owner(2, "a", None, false).succession(&owner(1, "a", None, false));
     assert_eq!(unknown, Succession::Copied, "two unknown locks are no evidence");

@@ -210,6 +210,32 @@ async fn a_rebooted_node_trusts_neither_the_roster_nor_the_promises_on_its_disk(
 }
 
 #[tokio::test]
+async fn a_roster_that_was_restored_in_place_is_distrusted_until_zookeeper_confirms_it() {
+    let mut keeper = Keeper::start().await;
+    let cluster = Cluster::on(&keeper.hosts(), 1, |config| config.set_quoted("tasks.fence_after", "5m"));
+    let mut cluster = cluster.started().await;
+    ready(&cluster, &["n1"]).await;
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    keeper.kill().await;
+    let mut backup = stored(node);
+    (backup["written_s"], backup["promise_ms"]) =
+        (json!(backup["written_s"].as_u64().unwrap() - 60), json!(0));
+    fs::write(node.data_dir.join("roster.json"), backup.to_string()).unwrap();
+    node.configure(|config| config.set_quoted("tasks.fence_after", "1m")).unwrap();
+    node.spawn();
+    until("the copy is discarded", SOON, async || stored(node)["roster"].is_null().then_some(())).await;
+
+    // The next daemon finds a file that a daemon wrote, and must still compare it with the roster.
+    node.kill();
+    node.spawn();
+    keeper.start_again().await;
+    ready(&cluster, &["n1"]).await;
+    let current = stored(&cluster.nodes[0]);
+    assert_eq!((&current["identity"], &current["promise_ms"]), (&backup["identity"], &json!(300_000)));
+}
+
+#[tokio::test]
 async fn a_slow_first_read_does_not_change_the_identity() {
     let mut cluster = Cluster::start_with(1, short_fence).await;
     ready(&cluster, &["n1"]).await;

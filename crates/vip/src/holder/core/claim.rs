@@ -15,8 +15,7 @@ pub(super) const ADMISSION_POLL: Duration = Duration::from_millis(50);
 pub(super) const LEDGER_POLL: Duration = Duration::from_millis(250);
 
 /// The reason why a pending node is unfit.
-pub(super) const PENDING: &str =
-    "the node is waiting for admission to the failsafe roster; if that persists, run taskd cluster status";
+pub(super) const PENDING: &str = "the node is waiting for admission to the failsafe roster";
 
 impl Core {
     /// Claims the service, and returns the earliest time for adding its addresses. Returns `None` and schedules the next attempt if
