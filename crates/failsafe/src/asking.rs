@@ -7,7 +7,7 @@ use failpoints::Bug;
 use futures::future::{BoxFuture, join_all};
 use promises::{Promisers, Promises, ROSTER_MAX, conclude};
 use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
-use proto::{ClusterId, NodeId};
+use proto::{AttemptId, ClusterId, NodeId};
 use tokio::time::timeout;
 
 use crate::handle::Handle;
@@ -31,13 +31,13 @@ struct Round {
 }
 
 impl Promisers for Handle {
-    fn ask(&self, subjects: Vec<Subject>) -> BoxFuture<'_, Promises> {
+    fn ask(&self, subjects: Vec<Subject>, attempts: Vec<AttemptId>) -> BoxFuture<'_, Promises> {
         Box::pin(async move {
             let Some((cluster, peers)) = self.ledger().lock().roster().cloned() else {
                 return denied(subjects.len(), "this node does not take part in failsafe mode");
             };
             let now = self.options().clock.now();
-            let promises = timeout(TOTAL_TIMEOUT, self.collect(cluster, peers, &subjects)).await;
+            let promises = timeout(TOTAL_TIMEOUT, self.collect(cluster, peers, &subjects, &attempts)).await;
             let promises =
                 promises.unwrap_or_else(|_| denied(subjects.len(), "the request for promises timed out"));
             let denial = promises.iter().find_map(|promise| promise.as_ref().err());
@@ -54,13 +54,19 @@ impl Promisers for Handle {
 
 impl Handle {
     /// Requests binding promises for the subjects whose trial has succeeded.
-    async fn collect(&self, cluster: ClusterId, mut peers: Peers, subjects: &[Subject]) -> Promises {
+    async fn collect(
+        &self,
+        cluster: ClusterId,
+        mut peers: Peers,
+        subjects: &[Subject],
+        attempts: &[AttemptId],
+    ) -> Promises {
         let mut promises = Vec::new();
         for _ in 0..TRIALS_MAX {
             if peers.len() > ROSTER_MAX {
                 return denied(subjects.len(), "the roster has too many nodes");
             }
-            let trial = self.round(cluster, &peers, subjects.to_vec(), false).await;
+            let trial = self.round(cluster, &peers, subjects.to_vec(), attempts, false).await;
             promises = trial.promises;
             if trial.unasked.is_empty() {
                 break;
@@ -70,7 +76,7 @@ impl Handle {
         let passed = subjects.iter().zip(&promises).filter(|(_, trial)| trial.is_ok());
         let passed: Vec<Subject> = passed.map(|(subject, _)| subject.clone()).collect();
         if !passed.is_empty() {
-            let binding = self.round(cluster, &peers, passed, true).await.promises;
+            let binding = self.round(cluster, &peers, passed, attempts, true).await.promises;
             promises
                 .iter_mut()
                 .filter(|trial| trial.is_ok())
@@ -85,11 +91,13 @@ impl Handle {
         cluster: ClusterId,
         peers: &Peers,
         subjects: Vec<Subject>,
+        attempts: &[AttemptId],
         is_binding: bool,
     ) -> Round {
         let options = self.options();
         let asked = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
-        let request = PromiseRequest { cluster, asked, is_binding, subjects };
+        let request =
+            PromiseRequest { cluster, asked, is_binding, subjects, attempts: Some(attempts.to_vec()) };
         let has_bug = options.failpoints.injects(Bug::MajorityPromise);
         let (within, required) =
             if has_bug { (MAJORITY_TIMEOUT, peers.len() / 2 + 1) } else { (TIMEOUT, peers.len()) };

@@ -55,7 +55,7 @@ async fn find_problem(handle: &Handle, cluster: ClusterId, peers: &Peers) -> Opt
     let own = &handle.options().settings.node;
     let others = || peers.iter().filter(|(node, _)| *node != own);
     let asked = others().map(|(node, peer)| (node.clone(), peer.identity)).collect();
-    let request = &PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new() };
+    let request = &PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new(), attempts: None };
     let problems = others().map(|(node, peer)| async move {
         let unasked = match handle.send(node, &peer.address, request, TIMEOUT).await {
             Ok(response) => response.unasked,

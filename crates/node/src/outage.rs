@@ -77,7 +77,8 @@ impl OutageProbe {
         };
         let asked = peers.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
         // A request without subjects binds no node.
-        let request = PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new() };
+        let request =
+            PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new(), attempts: None };
         let others = peers.iter().filter(|(node, _)| **node != own);
         let responses =
             join_all(others.map(|(node, peer)| self.call(node, &peer.address, request.clone()))).await;

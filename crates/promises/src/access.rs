@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clock::Instant;
+use proto::AttemptId;
 use proto::failsafe::{Denial, Subject};
 
 use crate::Ledger;
@@ -14,8 +15,13 @@ pub type Promises = Vec<Result<Instant, Denial>>;
 
 /// The nodes on the roster.
 pub trait Promisers: Debug + Send + Sync {
-    /// Requests promises from every node. Returns within two seconds. Calls may overlap, and may be cancelled.
-    fn ask(&self, subjects: Vec<Subject>) -> Pin<Box<dyn Future<Output = Promises> + Send + '_>>;
+    /// Requests promises from every node. `attempts` must list every attempt that the promises will extend. Returns within two
+    /// seconds. Calls may overlap, and may be cancelled.
+    fn ask(
+        &self,
+        subjects: Vec<Subject>,
+        attempts: Vec<AttemptId>,
+    ) -> Pin<Box<dyn Future<Output = Promises> + Send + '_>>;
 }
 
 /// The [`Ledger`] that a node's components share.

@@ -8,7 +8,7 @@ use clock::Instant;
 use promises::{Blocked, Ledger, ROSTER_MAX, Settings, Standing, conclude};
 use proto::failsafe::{Denial, Peer, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
-use proto::{ClusterId, Incarnation, NodeId};
+use proto::{AttemptId, ClusterId, Incarnation, NodeId, TaskId};
 
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
 const INCARNATION: Incarnation = Incarnation::from_u128(1);
@@ -33,6 +33,10 @@ fn service(term: i32, revision: u64) -> Subject {
     Subject::Service { name: web(), term, revision }
 }
 
+fn attempt(number: u32) -> AttemptId {
+    AttemptId { task: TaskId::from_u128(1), number }
+}
+
 fn attempts(holder: usize) -> Subject {
     Subject::Attempts(node(holder))
 }
@@ -54,7 +58,7 @@ fn ledger(nodes: usize) -> Ledger {
 /// Returns a binding request to all nodes in the ledger's copy of the roster.
 fn request(ledger: &Ledger, subject: Subject) -> PromiseRequest {
     let asked = ledger.roster().unwrap().1.keys().map(|node| (node.clone(), 1)).collect();
-    PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![subject] }
+    PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![subject], attempts: None }
 }
 
 fn ask(ledger: &mut Ledger, subject: Subject, seconds: u64) -> Result<u64, Denial> {
@@ -76,9 +80,13 @@ fn only_a_binding_request_binds_and_attempts_get_an_allowance_for_drift() {
     assert_eq!(ask(&mut ledger, attempts(2), 0), Ok(30_000));
     assert!(ledger.is_active(at(0)));
     ledger.prune(at(30));
-    assert_eq!(ledger.give_up(&node(2), INCARNATION, at(30)), Err(Blocked::Promised(at(31))));
-    assert_eq!(ledger.give_up(&node(3), INCARNATION, at(30)), Ok(()), "the promise covers one holder");
-    assert_eq!(ledger.give_up(&node(2), INCARNATION, at(31)), Ok(()));
+    assert_eq!(ledger.give_up(&node(2), INCARNATION, &[attempt(1)], at(30)), Err(Blocked::Promised(at(31))));
+    assert_eq!(
+        ledger.give_up(&node(3), INCARNATION, &[attempt(1)], at(30)),
+        Ok(()),
+        "the promise covers one holder"
+    );
+    assert_eq!(ledger.give_up(&node(2), INCARNATION, &[attempt(1)], at(31)), Ok(()));
 }
 
 #[test]
@@ -195,10 +203,23 @@ fn the_holder_with_the_earlier_term_is_superseded() {
 }
 
 #[test]
+fn a_former_leader_promises_the_attempts_that_it_has_not_abandoned() {
+    let mut ledger = ledger(3);
+    for number in [1, 2] {
+        ledger.give_up(&node(2), INCARNATION, &[attempt(number)], at(0)).unwrap();
+    }
+    for (running, is_promised) in [(&[][..], true), (&[3], true), (&[1], false), (&[3, 2], false)] {
+        let listed = Some(running.iter().copied().map(attempt).collect());
+        let request = PromiseRequest { attempts: listed, ..request(&ledger, attempts(2)) };
+        assert_eq!(ledger.promise(&request, at(1)).answers[0].is_ok(), is_promised, "{running:?}");
+    }
+}
+
+#[test]
 fn abandoned_attempts_are_denied_until_the_holder_is_reconciled_or_an_hour_has_passed() {
     let mut ledger = ledger(3);
     for holder in [2, 3] {
-        ledger.give_up(&node(holder), INCARNATION, at(0)).unwrap();
+        ledger.give_up(&node(holder), INCARNATION, &[attempt(1)], at(0)).unwrap();
     }
     ledger.reconciled(&node(2));
     ledger.prune(at(3_599));

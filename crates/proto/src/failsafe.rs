@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::vip::ServiceName;
-use crate::{ClusterId, NodeId};
+use crate::{AttemptId, ClusterId, NodeId};
 
 /// The nodes of a roster.
 pub type Peers = BTreeMap<NodeId, Peer>;
@@ -47,6 +47,9 @@ pub struct PromiseRequest {
     pub is_binding: bool,
     /// The attempts and services for which the sender requests promises.
     pub subjects: Vec<Subject>,
+    /// The attempts that a promise for [`Subject::Attempts`] would extend. Release 0.3 does not list them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempts: Option<Vec<AttemptId>>,
 }
 
 /// The response to a [`PromiseRequest`].

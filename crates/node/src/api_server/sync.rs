@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::failsafe::Subject;
 use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse};
-use proto::{NodeId, level};
+use proto::{AttemptId, NodeId, level};
 use tarpc::context::Context;
 use tokio::time::{Instant, timeout_at};
 
@@ -40,12 +40,13 @@ impl ApiServer {
         let may_renew = via == Via::Client && has_roster && has_attempts && request.check().is_ok();
         let worker = may_renew.then(|| dispatcher::worker_name(&session, &request.name)).flatten();
         let wait = Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
+        let holding = request.holding.clone();
         let mut forwarded = Box::pin(self.sync_at_leader(context, via, session, request));
         let Some(worker) = worker else { return forwarded.await };
 
         let due = Instant::now() + (fence / TIMEOUTS_PER_LEASE).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         let leader = self.node_state.leader_address();
-        let renewal = self.renew_by_promises(worker);
+        let renewal = self.renew_by_promises(worker, holding);
         match timeout_at(due + wait, &mut forwarded).await {
             // After an ordinary change of leader, the worker must retry without delay.
             Ok(Err(error)) if is_unanswered(&error) => {
@@ -105,9 +106,9 @@ impl ApiServer {
     }
 
     /// Returns a response that only renews the worker's lease, or `None` if any node has not promised.
-    async fn renew_by_promises(&self, worker: NodeId) -> Option<SyncResponse> {
+    async fn renew_by_promises(&self, worker: NodeId, holding: Vec<AttemptId>) -> Option<SyncResponse> {
         let promisers = self.options.failsafe.access().promisers;
-        let until = promisers.ask(vec![Subject::Attempts(worker.clone())]).await.pop()?.ok()?;
+        let until = promisers.ask(vec![Subject::Attempts(worker.clone())], holding).await.pop()?.ok()?;
         // The worker counts from when it sent the request, which is earlier than now.
         let lease_ms = u64::try_from(until.since(self.options.clock.now()).as_millis()).ok()?;
         (lease_ms > 0).then(|| SyncResponse {

@@ -3,13 +3,13 @@
 mod promising;
 mod taking;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clock::Instant;
 use proto::failsafe::Peers;
 use proto::vip::ServiceName;
-use proto::{ClusterId, Incarnation, NodeId};
+use proto::{AttemptId, ClusterId, Incarnation, NodeId};
 
 pub use self::taking::Blocked;
 use crate::{SERVICE_GRACE, SERVICE_PROMISE};
@@ -78,6 +78,14 @@ struct Claim {
     is_superseded: bool,
 }
 
+/// The attempts of one holder that this node has abandoned as the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Abandoned {
+    attempts: BTreeSet<AttemptId>,
+    /// The time of the latest abandonment.
+    at: Instant,
+}
+
 /// Decides what a node may promise and what it may take. All methods take the current time, read before the ledger was locked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ledger {
@@ -91,8 +99,7 @@ pub struct Ledger {
     serving_since: Option<Instant>,
     episodes: BTreeMap<Key, Episode>,
     claims: BTreeMap<ServiceName, Claim>,
-    /// The holders whose attempts this node has abandoned, and when.
-    given_up: BTreeMap<NodeId, Instant>,
+    given_up: BTreeMap<NodeId, Abandoned>,
     /// The end of the unknown promises for attempts, made before a crash or by nodes that are gone.
     assumed_attempts: Instant,
     /// The same for services. It includes the promises that were made under an older configuration.
@@ -202,6 +209,6 @@ impl Ledger {
         let fence = self.settings.fence;
         self.episodes
             .retain(|key, it| now < it.until + SERVICE_GRACE || now.since(it.last) < key.episode_gap(fence));
-        self.given_up.retain(|_, at| now.since(*at) < taking::GIVEN_UP_RETENTION);
+        self.given_up.retain(|_, it| now.since(it.at) < taking::GIVEN_UP_RETENTION);
     }
 }

@@ -45,7 +45,7 @@ impl Ledger {
         };
         let answers = request.subjects.iter().map(|subject| match obstacle {
             Some(obstacle) => Err(self.denial(obstacle)),
-            None => self.answer(subject, request.is_binding, is_own, now),
+            None => self.answer(subject, request, is_own, now),
         });
         let answers = answers.collect();
         PromiseResponse {
@@ -59,12 +59,12 @@ impl Ledger {
     fn answer(
         &mut self,
         subject: &Subject,
-        is_binding: bool,
+        request: &PromiseRequest,
         is_own: bool,
         now: Instant,
     ) -> Result<u64, Denial> {
         let key = match subject {
-            Subject::Attempts(holder) if self.given_up.contains_key(holder) => {
+            Subject::Attempts(holder) if self.has_abandoned(holder, request.attempts.as_deref()) => {
                 return Err(self.denial("has abandoned the attempts"));
             }
             Subject::Attempts(holder) => Key::Attempts(holder.clone()),
@@ -90,7 +90,7 @@ impl Ledger {
         if self.serving_since.is_some_and(|since| now.since(since.max(first)) >= self.settings.patience) {
             return Err(self.denial("is the leader and can reach ZooKeeper"));
         }
-        let duration = if is_binding { self.bind(key, now) } else { self.duration(&key) };
+        let duration = if request.is_binding { self.bind(key, now) } else { self.duration(&key) };
         Ok(proto::millis(duration))
     }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::vip::ServiceName;
-use proto::{Incarnation, NodeId};
+use proto::{AttemptId, Incarnation, NodeId};
 
 use super::promising::SUBJECTS_MAX;
 use super::{Claim, Key, Ledger, Standing};
 use crate::SERVICE_GRACE;
 
-/// The time for which a node promises nothing to a holder whose attempts it has abandoned. Such a holder asks only if its clock
-/// stopped while its machine was paused.
+/// The time for which a node denies promises for attempts that it has abandoned. A holder requests them only if its clock stopped
+/// while its machine was paused.
 pub(super) const GIVEN_UP_RETENTION: Duration = Duration::from_secs(3_600);
 
 /// The reason why a node may not take over yet.
@@ -87,7 +87,7 @@ impl Ledger {
         self.check(self.promised_until(&Key::Attempts(holder.clone())).max(self.assumed_attempts), now)
     }
 
-    /// Like [`may_give_up`](Self::may_give_up), and records that the attempts are abandoned.
+    /// Like [`may_give_up`](Self::may_give_up), and records that `attempts` are abandoned.
     ///
     /// # Errors
     /// The attempts may still be running.
@@ -95,11 +95,14 @@ impl Ledger {
         &mut self,
         holder: &NodeId,
         incarnation: Incarnation,
+        attempts: &[AttemptId],
         now: Instant,
     ) -> Result<(), Blocked> {
         self.may_give_up(holder, incarnation, now)?;
         if self.given_up.len() < SUBJECTS_MAX {
-            self.given_up.insert(holder.clone(), now);
+            let abandoned = self.given_up.entry(holder.clone()).or_default();
+            abandoned.attempts.extend(attempts);
+            abandoned.at = now;
         }
         Ok(())
     }
@@ -107,6 +110,14 @@ impl Ledger {
     /// Records that this node, as the leader, has told a holder which of its attempts must stop.
     pub fn reconciled(&mut self, holder: &NodeId) {
         self.given_up.remove(holder);
+    }
+
+    /// Returns true if the holder may still run an attempt that this node has abandoned. A later leader may have given the holder
+    /// new attempts without this node's knowledge, and those must survive an outage.
+    pub(super) fn has_abandoned(&self, holder: &NodeId, running: Option<&[AttemptId]>) -> bool {
+        self.given_up.get(holder).is_some_and(|abandoned| {
+            running.is_none_or(|running| running.iter().any(|attempt| abandoned.attempts.contains(attempt)))
+        })
     }
 
     fn promised_until(&self, key: &Key) -> Instant {

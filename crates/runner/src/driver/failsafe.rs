@@ -90,7 +90,7 @@ impl Driver {
         let subjects = vec![Subject::Attempts(self.options.node.clone())];
         // Requests may overlap. Their number is bounded, because each returns within 2 s.
         self.spawn_job("promise request", async move {
-            let result = match access.promisers.ask(subjects).await.pop() {
+            let result = match access.promisers.ask(subjects, attempts.clone()).await.pop() {
                 Some(promise) => promise.map_err(|denial| denial.reason),
                 None => Err("the response was incomplete".to_owned()),
             };

@@ -35,7 +35,8 @@ type Response = oneshot::Sender<Result<Instant, Denial>>;
 struct Peers(Mutex<Vec<Response>>);
 
 impl Promisers for Peers {
-    fn ask(&self, subjects: Vec<Subject>) -> BoxFuture<'_, Promises> {
+    fn ask(&self, subjects: Vec<Subject>, attempts: Vec<proto::AttemptId>) -> BoxFuture<'_, Promises> {
+        assert!(!attempts.is_empty());
         assert_eq!(subjects, [Subject::Attempts("n1".parse().unwrap())]);
         let (response, received) = oneshot::channel();
         self.0.lock().unwrap().push(response);

@@ -31,7 +31,7 @@ impl Engine {
             // Processes that the node could not kill continue after the fence.
             let left = |attempt| self.attempts.get(attempt).is_some_and(|open| open.left.is_some());
             let gone: Vec<AttemptId> = attempts.expired(elapsed).filter(|attempt| !left(*attempt)).collect();
-            if !gone.is_empty() && self.record_abandonment(now, node, incarnation) {
+            if !gone.is_empty() && self.record_abandonment(now, node, incarnation, &gone) {
                 over.push((node.clone(), incarnation, gone));
             }
         }
@@ -57,7 +57,7 @@ impl Engine {
     /// Has no effect while the attempt may still be permitted to run.
     pub(super) fn abandon_confirmed(&mut self, now: Now, attempt: AttemptId) {
         let open = self.attempts.get(attempt).filter(|open| open.left.is_some() && self.is_over(now, open));
-        if open.is_some_and(|open| self.record_abandonment(now, &open.node, open.incarnation)) {
+        if open.is_some_and(|open| self.record_abandonment(now, &open.node, open.incarnation, &[attempt])) {
             self.abandon(now, attempt, "an operator confirmed that the attempt is not running".to_owned());
         }
     }
@@ -74,9 +74,18 @@ impl Engine {
         self.settings.ledger.as_ref().map_or(Ok(()), |it| it.lock().may_give_up(holder, incarnation, now.at))
     }
 
-    /// Makes this node deny further promises to a holder. Returns false if its attempts must not be abandoned.
-    fn record_abandonment(&self, now: Now, holder: &NodeId, incarnation: Incarnation) -> bool {
-        self.settings.ledger.as_ref().is_none_or(|it| it.lock().give_up(holder, incarnation, now.at).is_ok())
+    /// Makes this node deny further promises for `attempts`. Returns false if they must not be abandoned.
+    fn record_abandonment(
+        &self,
+        now: Now,
+        holder: &NodeId,
+        incarnation: Incarnation,
+        attempts: &[AttemptId],
+    ) -> bool {
+        self.settings
+            .ledger
+            .as_ref()
+            .is_none_or(|it| it.lock().give_up(holder, incarnation, attempts, now.at).is_ok())
     }
 
     /// Permits promises to a holder again, because this leader has compared the holder's attempts with its own records.

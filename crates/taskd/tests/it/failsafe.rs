@@ -240,8 +240,13 @@ async fn trial(
     let mut tasks = JoinSet::new();
     tasks.spawn(connection.dispatch);
     let client = connection.client;
-    let mut request =
-        PromiseRequest { cluster: id, asked: [].into(), is_binding: false, subjects: Vec::new() };
+    let mut request = PromiseRequest {
+        cluster: id,
+        asked: [].into(),
+        is_binding: false,
+        subjects: Vec::new(),
+        attempts: None,
+    };
     let roster = client.promise(tarpc::context::current(), request.clone()).await.ok()?.unasked;
     request.asked = roster.into_iter().map(|(node, peer)| (node, peer.identity)).collect();
     request.subjects = vec![Subject::Service { name: service.parse().unwrap(), term: 1, revision }];

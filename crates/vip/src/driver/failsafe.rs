@@ -41,7 +41,7 @@ impl Driver {
         }
         self.asking = Asking { not_before: now + ASK_INTERVAL, running: self.asking.running + 1 };
         self.spawn("request for promises", Job::Promised(Vec::new(), Vec::new()), async move {
-            Job::Promised(tenures, promisers.ask(subjects).await)
+            Job::Promised(tenures, promisers.ask(subjects, Vec::new()).await)
         });
     }
 

@@ -13,7 +13,7 @@ use promises::{
 };
 use proto::failsafe::{Denial, Peer, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::vip::ServiceName;
-use proto::{ClusterId, Incarnation, NodeId};
+use proto::{AttemptId, ClusterId, Incarnation, NodeId, TaskId};
 
 use super::event::NODES;
 use super::hash::Map;
@@ -23,6 +23,7 @@ use super::world::Node;
 const NOW: Instant = Instant::from_nanos(1_000_000_000_000);
 const FENCE: Duration = Duration::from_secs(4);
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
+const ATTEMPT: AttemptId = AttemptId { task: TaskId::from_u128(1), number: 1 };
 
 /// The incarnation that started the attempt. Each identity has one incarnation.
 const INCARNATION: Incarnation = Incarnation::from_u128(1);
@@ -156,7 +157,9 @@ impl Rules {
                 response.answers[0].as_ref().ok().map(|ms| Duration::from_millis(*ms))
             }
             Call::Claim => ledger.claim(&self.service, NOW).ok().map(|at| at.since(NOW)),
-            Call::GiveUp => ledger.give_up(&self.names[0], INCARNATION, NOW).ok().map(|()| Duration::ZERO),
+            Call::GiveUp => {
+                ledger.give_up(&self.names[0], INCARNATION, &[ATTEMPT], NOW).ok().map(|()| Duration::ZERO)
+            }
             Call::BoundFor => Some(ledger.bound_until().since(NOW)),
         };
         let reply = Reply { ticks: span.map(|span| ticks(span, self.tick)), unasked };
@@ -258,7 +261,13 @@ impl Rules {
 
     fn request(&self, asked: Identities) -> PromiseRequest {
         let asked = self.peers(asked).into_iter().map(|(name, peer)| (name, peer.identity)).collect();
-        PromiseRequest { cluster: CLUSTER, asked, is_binding: true, subjects: vec![self.subject.clone()] }
+        PromiseRequest {
+            cluster: CLUSTER,
+            asked,
+            is_binding: true,
+            subjects: vec![self.subject.clone()],
+            attempts: Some(vec![ATTEMPT]),
+        }
     }
 
     fn peers(&self, identities: Identities) -> Peers {

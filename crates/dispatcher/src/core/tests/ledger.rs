@@ -28,5 +28,9 @@ pub(super) fn promise(ledger: &SharedLedger, holder: &NodeId, now: Instant) -> O
     let (cluster, peers) = ledger.roster().cloned().expect("set");
     let asked = peers.into_iter().map(|(node, peer)| (node, peer.identity)).collect();
     let subjects = vec![Subject::Attempts(holder.clone())];
-    ledger.promise(&PromiseRequest { cluster, asked, is_binding: true, subjects }, now).answers.remove(0).ok()
+    ledger
+        .promise(&PromiseRequest { cluster, asked, is_binding: true, subjects, attempts: None }, now)
+        .answers
+        .remove(0)
+        .ok()
 }

@@ -33,8 +33,13 @@ fn admitted() -> (SharedLedger, Settings) {
 /// Returns true if n1 promises the service to another holder with this term.
 fn promises(ledger: &SharedLedger, term: i32, ms: u64) -> bool {
     let subjects = vec![Subject::Service { name: web(), term, revision: 0 }];
-    let request =
-        PromiseRequest { cluster: CLUSTER, asked: [(node("n1"), 0)].into(), is_binding: true, subjects };
+    let request = PromiseRequest {
+        cluster: CLUSTER,
+        asked: [(node("n1"), 0)].into(),
+        is_binding: true,
+        subjects,
+        attempts: None,
+    };
     ledger.lock().promise(&request, at(ms)).answers[0].is_ok()
 }
 

@@ -137,6 +137,7 @@ impl Simulation {
                     cluster: CLUSTER,
                     asked: self.nodes.iter().map(|node| (node.name.clone(), 0)).collect(),
                     is_binding: false,
+                    attempts: None,
                     subjects: vec![Subject::Service {
                         name: service(),
                         term: wanted.term_version,

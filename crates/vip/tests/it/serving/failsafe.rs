@@ -13,7 +13,11 @@ struct Peers {
 }
 
 impl Promisers for Peers {
-    fn ask(&self, subjects: Vec<Subject>) -> Pin<Box<dyn Future<Output = Promises> + Send + '_>> {
+    fn ask(
+        &self,
+        subjects: Vec<Subject>,
+        _: Vec<proto::AttemptId>,
+    ) -> Pin<Box<dyn Future<Output = Promises> + Send + '_>> {
         let answer = |subject: &Subject| match subject {
             Subject::Service { revision: 1, .. } if !self.is_silent.load(Ordering::SeqCst) => {
                 Ok(BootClock.now() + SERVICE_PROMISE)
