@@ -1,6 +1,7 @@
 """Tasks that leave background work behind, on top of those in hazards.py."""
 
 import asyncio
+import ctypes
 import multiprocessing
 import os
 import subprocess
@@ -14,16 +15,16 @@ from hazards import app, note, state, wait_for
 from taskd_worker import context
 from taskd_worker._worker import executor
 
-executor._LONG_WAIT_SECONDS, executor._GRACE_SECONDS = 3, 0.1
+executor._GRACE_SECONDS = 0.1
 
 LIBRARY = """
-import concurrent.futures, threading, time
+import asyncio, threading, time
 
-def start():
-    threading.Thread(target=time.sleep, args=(600,), daemon=True).start()
+def start(daemon=True):
+    threading.Thread(target=time.sleep, args=(600,), daemon=daemon).start()
 
-def submit(function, *args):
-    concurrent.futures.ThreadPoolExecutor(1).submit(function, *args)
+def connect():
+    return asyncio.ensure_future(asyncio.Event().wait())
 """
 library = sys.modules["library"] = ModuleType("library")
 library.__file__ = "/site-packages/library.py"
@@ -31,16 +32,43 @@ exec(LIBRARY, vars(library))  # noqa: S102 - the module must appear to be instal
 
 
 @app.task
-def start_service(what: str, gate: str = "never") -> int:
+async def start_services() -> int:
+    library.start()
+    state["heartbeat"] = library.connect()
+    threading.Thread(target=subprocess.run, args=(["sh", "-c", "touch up; sleep 600"],), daemon=True).start()
+    spawn("spawn")
+    wait_for("up")
+    return os.getpid()
+
+
+@app.task
+async def leave_work(what: str, gate: str = "never") -> int:
     if what == "thread":
         threading.Thread(target=lambda: wait_for(gate) or note("finished", 1)).start()
     elif what == "job":
         ThreadPoolExecutor(1).submit(wait_for, gate)
+    elif what == "library":
+        library.start(daemon=None)
     else:
-        library.start()
-        library.submit(time.sleep, 600)
-        subprocess.Popen(["sh", "-c", "sleep 600; true"])
+        await start(what)
+    note(context().id, os.getpid())
     return os.getpid()
+
+
+@app.task
+def miss_the_stop() -> None:
+    """Keeps the GIL beyond its timeout, and returns before the process has read the request to stop."""
+    library.start()
+    note(context().id, os.getpid())
+    sys.setswitchinterval(60)
+    ctypes.PyDLL(None).sleep(3)
+
+
+@app.task
+def detach(gate: str) -> None:
+    spawn("session")
+    note(context().id, os.getpid())
+    wait_for(gate)
 
 
 @app.task
@@ -59,18 +87,36 @@ async def abandon(what: str) -> None:
         return
     if what == "library":
         library.start()
-    elif what == "coroutine":
-        state["task"] = asyncio.gather(asyncio.sleep(600))
-    elif what == "asyncio":
-        state["process"] = await asyncio.create_subprocess_exec("sleep", "600")
     else:
-        spawn(what)
+        await start(what)
     note(context().id, pid)
     raise KeyError
 
 
+async def start(what: str) -> None:
+    if what == "coroutine":
+        state["task"] = asyncio.gather(asyncio.sleep(600))
+    elif what == "asyncio":
+        state["process"] = await asyncio.create_subprocess_exec("sleep", "600", start_new_session=True)
+        note(f"{context().id}-subprocess", state["process"].pid)
+    else:
+        spawn(what)
+
+
 def spawn(how: str) -> None:
+    path = f"{context().id}-subprocess"
     if how == "orphan":
-        os.system("sleep 600 &")
+        os.system(f"sleep 600 & echo $! >{path}")
+    elif how == "session":
+        subprocess.run(["sh", "-c", f"sleep 600 & echo $! >{path}"], start_new_session=True, check=True)
+    elif how == "fork":
+        multiprocessing.get_context(how).Process(target=leave_group, args=(path,), daemon=True).start()
+        wait_for(path)
     else:
         multiprocessing.get_context(how).Process(target=time.sleep, args=(600,), daemon=True).start()
+
+
+def leave_group(path: str) -> None:
+    os.setsid()
+    note(path, os.getpid())
+    time.sleep(600)

@@ -1,28 +1,114 @@
 """Work that is still running when its handler has finished."""
 
+import os
+import signal
 import sys
+from contextlib import suppress
+from typing import Any
 
 import hazards
 import leftovers
 from processes import Worker, environment, until
 from sites import Site, both_pools, failure, stat, wait_for_exit
+from taskd_worker import Handle
 
-KINDS = ["library", "coroutine", "asyncio", "orphan", "fork", "spawn"]
+KINDS = ["library", "coroutine", "asyncio", "orphan", "session", "fork", "spawn"]
+
+OLD_NODE = """
+from leftovers import app
+from taskd_worker._worker.executor import Executor
+
+accept = Executor._accept
+new = {"isolate", "locked"}
+Executor._accept = lambda self, start: accept(self, {name: start[name] for name in start.keys() - new})
+"""
+
+
+def subprocesses(site: Site, handle: Handle[Any]) -> list[int]:
+    return [int(pid) for pid in site.notes(f"{handle.id}-subprocess")]
 
 
 @both_pools
-def test_permanent_work_holds_neither_its_attempt_nor_a_later_one(site: Site, pool: str) -> None:
-    with site.worker(pool, 1, "--kill-grace", "100ms", module="leftovers") as worker:
-        locked = leftovers.start_service.using(lock="service", timeout="2s")
-        pid = leftovers.start_service.submit("job").result(60)
-        assert [locked.submit(what).result(60) for what in ("thread", "library")] == [pid, pid]
-        assert "left the thread" in worker.log()
+def test_a_service_holds_neither_its_attempt_nor_a_later_one(site: Site, pool: str) -> None:
+    with site.worker(pool, 1, module="leftovers"):
+        pid = leftovers.start_services.using(lock="service").submit().result(60)
+        assert leftovers.leave_work.submit("job", "go").result(60) == pid
         assert failure(leftovers.fail_cleanly.using(lock="service").submit()).type == "KeyError"
         assert failure(leftovers.abandon.using(retries=0).submit("library")).type == "KeyError"
         assert hazards.pid.submit().result(60) == pid
-        # The next holder of the lock must not overlap with a job.
-        assert failure(locked.submit("job")).state == "timed_out"
+        site.open("go")
+
+
+def test_a_timeout_that_crosses_a_success_stops_its_leftovers(site: Site) -> None:
+    with site.worker("thread", 2, "--kill-grace", "30s", module="leftovers"):
+        handle = leftovers.miss_the_stop.using(timeout="1s").submit()
+        assert failure(handle).state == "timed_out"
+        assert stat(site.started(handle))[0] == "Z"
+
+
+def test_the_worker_looks_up_a_lock_that_its_node_does_not_report(site: Site) -> None:
+    (site.directory / "old_node.py").write_text(OLD_NODE)
+    with site.worker("process", 1, module="old_node"):
+        pid = leftovers.leave_work.submit("job").result(60)
+        assert leftovers.leave_work.using(lock="old").submit("thread").result(60) == pid
         assert stat(pid)[0] == "Z"
+
+
+@both_pools
+def test_a_locked_success_ends_with_its_leftovers(site: Site, pool: str) -> None:
+    with site.worker(pool, 1, "--kill-grace", "60s", module="leftovers"):
+        for what in ("thread", "library", "coroutine", "orphan", "session"):
+            handle = leftovers.leave_work.using(lock="success").submit(what)
+            assert stat(handle.result(60))[0] == "Z", what
+            wait_for_exit(*subprocesses(site, handle))
+
+
+def test_a_locked_success_waits_for_leftovers_without_harming_other_tasks(site: Site) -> None:
+    with site.worker("thread", 8, module="leftovers"):
+        healthy = hazards.hold.submit("go")
+        pid = site.started(healthy)
+        handle = leftovers.leave_work.using(lock="neighbor").submit("thread", "finish")
+        until(lambda: "the thread" in (handle.status().message or ""), "the message")
+        assert hazards.pid.submit().result(60) != pid
+        assert handle.status().state == "running"
+        site.open("finish")
+        assert (handle.result(60), site.notes("finished")) == (pid, ["1"])
+        site.open("go")
+        assert healthy.result(60) == pid
+
+
+@both_pools
+def test_an_endless_job_is_reported_and_can_be_cancelled(site: Site, pool: str) -> None:
+    with site.worker(pool, 1, "--kill-grace", "100ms", module="leftovers") as worker:
+        handle = leftovers.leave_work.using(lock="job").submit("job")
+        until(lambda: "waiting for a job" in (handle.status().message or ""), "the message")
+        until(lambda: "is waiting for a job" in worker.log(), "the warning")
+        handle.cancel()
+        assert failure(handle).state == "cancelled"
+        assert stat(site.started(handle))[0] == "Z"
+
+
+@both_pools
+def test_a_subprocess_in_another_session_is_killed_only_with_its_attempt(site: Site, pool: str) -> None:
+    worker = site.worker(pool, 1, "--kill-grace", "100ms", module="leftovers").__enter__()
+    finished = leftovers.detach.submit(".")
+    try:
+        finished.result(60)
+        for stop in (
+            lambda handle: handle.cancel(),
+            lambda handle: os.kill(site.started(handle), signal.SIGKILL),
+            lambda _: worker.process.kill(),
+        ):
+            handle = leftovers.detach.using(on_lost="fail").submit("never")
+            site.started(handle)
+            stop(handle)
+            wait_for_exit(*subprocesses(site, handle))
+        assert stat(subprocesses(site, finished)[0])[0] != "Z"
+    finally:
+        worker.process.kill()
+        worker.process.wait()
+        with suppress(ProcessLookupError, IndexError):
+            os.kill(subprocesses(site, finished)[0], signal.SIGKILL)
 
 
 def test_a_retry_waits_for_leftovers_without_harming_other_tasks(site: Site) -> None:
@@ -46,6 +132,7 @@ def test_a_failed_attempt_ends_with_its_leftovers(site: Site, pool: str) -> None
             handle = leftovers.abandon.using(retries=0, lock="abandon").submit(what)
             assert failure(handle).type == "KeyError"
             assert stat(site.started(handle))[0] == "Z", what
+            wait_for_exit(*subprocesses(site, handle))
 
 
 def test_an_endless_neighbor_delays_a_retry_only_for_a_bounded_time(site: Site) -> None:
@@ -62,7 +149,7 @@ def test_an_endless_neighbor_delays_a_retry_only_for_a_bounded_time(site: Site) 
 
 def test_an_extra_process_exits_after_its_background_work(site: Site) -> None:
     with site.worker("thread", 4, module="leftovers"):
-        pid = leftovers.start_service.using(on_lost="fail").submit("thread", "go").result(60)
+        pid = leftovers.leave_work.using(on_lost="fail").submit("thread", "go").result(60)
         wait_for_exit(hazards.pid.using(on_lost="fail").submit().result(60))
         assert not site.notes(f"shutdown-{pid}")
         site.open("go")

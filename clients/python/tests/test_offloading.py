@@ -20,6 +20,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from processes import until
 from taskd_worker._worker import offloading
+from taskd_worker._worker.children import Children
 from taskd_worker._worker.work import Hold, Work, owner
 
 
@@ -29,15 +30,26 @@ def tracking(monkeypatch: pytest.MonkeyPatch) -> None:
         (threading.Thread, "start"),
         (ThreadPoolExecutor, "submit"),
         (Future, "__init__"),
+        (Future, "add_done_callback"),
         (queue.Queue, "get"),
         (queue.Queue, "put"),
         (subprocess.Popen, "__init__"),
         (BaseProcess, "start"),
         *[(kind, "_get") for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue)],
-        *[(os, name) for name in ("system", "posix_spawn", "posix_spawnp")],
+        *[(os, name) for name in ("system", "fork", "forkpty", "posix_spawn", "posix_spawnp")],
     ]:
         monkeypatch.setattr(target, name, getattr(target, name))
     offloading.install()
+
+
+def locked_work() -> Work:
+    return Work(SimpleNamespace(id="a", attempt=1, _start={"locked": True}), Mock(Children), ())
+
+
+def call_back(executor: ThreadPoolExecutor, callback: Callable[..., None]) -> None:
+    added = threading.Event()
+    executor.submit(added.wait, 60).add_done_callback(callback)
+    added.set()
 
 
 class Custom:
@@ -65,16 +77,17 @@ def pools() -> Iterator[Any]:
 
 
 WAYS = {
-    "asyncio": (Hold.ALWAYS, lambda _, job: asyncio.to_thread(job)),
-    "anyio": (Hold.ALWAYS, lambda _, job: anyio.to_thread.run_sync(job)),
-    "asgiref": (Hold.ALWAYS, lambda _, job: sync_to_async(job)()),
-    "futures": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(job)),
-    "nested": (Hold.ALWAYS, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
-    "custom": (Hold.ALWAYS, lambda pools, job: pools.custom.submit(job)),
-    "queue": (Hold.IF_FAILED, lambda pools, job: pools.custom.jobs.put((Mock(), job))),
-    "apply": (Hold.ALWAYS, lambda pools, job: pools.threads.apply_async(job)),
-    "map": (Hold.ALWAYS, lambda pools, job: pools.threads.map_async(job, [1])),
-    "imap": (Hold.ALWAYS, lambda pools, job: pools.threads.imap(job, [1])),
+    "asyncio": (Hold.IF_LOCKED, lambda _, job: asyncio.to_thread(job)),
+    "anyio": (Hold.IF_LOCKED, lambda _, job: anyio.to_thread.run_sync(job)),
+    "asgiref": (Hold.IF_LOCKED, lambda _, job: sync_to_async(job)()),
+    "futures": (Hold.IF_LOCKED, lambda pools, job: pools.futures.submit(job)),
+    "nested": (Hold.IF_LOCKED, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
+    "callback": (Hold.BRIEFLY, lambda pools, job: call_back(pools.futures, job)),
+    "custom": (Hold.IF_LOCKED, lambda pools, job: pools.custom.submit(job)),
+    "queue": (Hold.IF_LOCKED, lambda pools, job: pools.custom.jobs.put_nowait((Mock(), job))),
+    "apply": (Hold.IF_LOCKED, lambda pools, job: pools.threads.apply_async(job)),
+    "map": (Hold.IF_LOCKED, lambda pools, job: pools.threads.map_async(job, [1])),
+    "imap": (Hold.IF_LOCKED, lambda pools, job: pools.threads.imap(job, [1])),
     "thread": (Hold.BRIEFLY, lambda _, job: threading.Thread(target=job).start()),
     "daemon": (Hold.IF_FAILED, lambda _, job: threading.Thread(target=job, daemon=True).start()),
 }
@@ -86,7 +99,7 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
 
     async def attempt() -> None:
         started, finish = threading.Event(), threading.Event()
-        work = Work(SimpleNamespace(id="a", attempt=1, _start={"locked": True}))
+        work = locked_work()
 
         def job(*_: object) -> None:
             started.set()
@@ -114,10 +127,10 @@ def test_work_holds_its_attempt_until_it_has_finished(pools: Any, way: str) -> N
     asyncio.run(twice())
 
 
-def test_a_consumer_that_polls_holds_only_until_its_queue_is_drained() -> None:
-    work, stop = Work(SimpleNamespace(id="a", attempt=1, _start={"locked": True})), threading.Event()
+def test_a_consumer_that_polls_holds_only_until_it_has_processed_the_item() -> None:
+    work, stop = locked_work(), threading.Event()
     jobs: queue.Queue[threading.Event] = queue.Queue()
-    first, second = threading.Event(), threading.Event()
+    first, second, third = (threading.Event() for _ in range(3))
 
     def poll() -> None:
         while not stop.wait(0.02):
@@ -129,11 +142,13 @@ def test_a_consumer_that_polls_holds_only_until_its_queue_is_drained() -> None:
         first.set()
         jobs.put(first)
         until(jobs.empty, "the consumer")
-        offloading._run_for(work, jobs.put, second)
-        assert work.hold() is Hold.IF_FAILED
+        offloading._run_for(work, lambda: jobs.put(second))
+        jobs.put(third)
+        assert work.hold() is Hold.IF_LOCKED
         second.set()
-        until(lambda: not work.hold(), "the end of the item")
+        until(lambda: not work.hold(), "the end of the item", 30)
     finally:
+        third.set()
         stop.set()
 
 

@@ -2,13 +2,24 @@
 
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import hazards
 import pytest
-from processes import until
+from processes import Worker, environment, until
 from sites import Site, both_pools, failure, stat, wait_for_exit
+
+LOADS_ONCE = "import fcntl\nfcntl.lockf(file := open('lock', 'w'), fcntl.LOCK_EX {})\nfrom hazards import app"
+
+IMPATIENT_WORKER = """
+import runpy
+from taskd_worker._worker import placement, pool
+
+placement._STARTING_SECONDS, pool._SLOW_START_SECONDS = 1, 0
+runpy.run_module("taskd_worker", run_name="__main__")
+"""
 
 
 @contextmanager
@@ -57,8 +68,7 @@ def test_a_task_is_exposed_to_its_neighbors_only_once(site: Site, fault: str) ->
 
 
 def test_an_app_that_loads_only_once_still_runs_isolated_tasks(site: Site) -> None:
-    lock = "import fcntl\nfcntl.lockf(file := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
-    (site.directory / "single.py").write_text(f"{lock}\nfrom hazards import app")
+    (site.directory / "single.py").write_text(LOADS_ONCE.format("| fcntl.LOCK_NB"))
     with site.worker("thread", 4, module="single") as worker:
         first = hazards.hold.submit("go")
         site.started(first)
@@ -66,7 +76,35 @@ def test_an_app_that_loads_only_once_still_runs_isolated_tasks(site: Site) -> No
         until(lambda: "BlockingIOError" in worker.log(), "the error")
         assert not site.notes(once[0].id)
         site.open("go")
-        assert len(set(hazards.app.results([first, *once], 90))) == 3
+        assert len(set(hazards.app.results([first, *once], 90))) == 1
+
+
+def test_a_second_process_that_hangs_delays_only_isolated_tasks(site: Site) -> None:
+    (site.directory / "single.py").write_text(LOADS_ONCE.format(""))
+    command = [sys.executable, "-c", IMPATIENT_WORKER, "run", "single:app"]
+    with Worker(site.directory, command, environment(TASKD_URL=site.dev.url)):
+        long = hazards.hold.submit("go")
+        pid = site.started(long)
+        once = hazards.hold.using(on_lost="fail").submit("go")
+        until(lambda: once.status().attempts > 1, "a declined assignment")
+        assert hazards.pid.submit().result(60) == pid
+        site.open("go")
+        assert hazards.app.results([long, once], 60) == [pid, pid]
+
+
+@both_pools
+def test_broken_code_does_not_cost_a_healthy_process(site: Site, pool: str) -> None:
+    source = site.directory / "deployed.py"
+    source.write_text("")
+    (site.directory / "lazy.py").write_text(
+        "from hazards import app\napp.on_startup(lambda: __import__('deployed'))"
+    )
+    with site.worker(pool, 1, module="lazy") as worker:
+        pid = hazards.pid.submit().result(60)
+        source.write_text("import a_missing_module_name")
+        assert hazards.pid.using(on_lost="fail").submit().result(60) == pid
+        assert hazards.pid.submit().result(60) == pid
+        until(lambda: "a_missing_module_name" in worker.log(), "the error")
 
 
 @both_pools
@@ -79,7 +117,7 @@ def test_a_success_leaves_its_background_work_running(site: Site, pool: str) -> 
 @both_pools
 def test_an_attempt_keeps_its_lock_for_a_plain_thread(site: Site, pool: str) -> None:
     with site.worker(pool, 2):
-        first = hazards.delegate.using(lock="thread").submit("go")
+        first = hazards.delegate.using(lock="thread", stop_grace="60s").submit("go")
         site.started(first)
         second = hazards.pid.using(lock="thread").submit()
         hazards.pid.submit().result(60)

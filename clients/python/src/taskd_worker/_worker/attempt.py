@@ -31,6 +31,8 @@ class Attempt:
         self.progress_deadline = now + self.progress_timeout
         self.run_deadline: float = now + (start.get("run_timeout_ms") or math.inf) / 1000
         self.stop_grace_ms: int | None = start.get("stop_grace_ms")
+        self.is_isolation_known = "isolate" in start
+        """False for nodes before 0.4, which do not report that a task must not be repeated."""
         self.kill_at = self.signal_at = math.inf
         self.signals = 0
         self.outcome: str | None = None

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._execution import End
-from . import channel
+from . import channel, children
 from .attempt import STOP_REASONS, TIMEOUTS, Attempt, ended
 from .channel import Key, Message
 from .guard import clock
@@ -23,6 +23,8 @@ _SIGNAL_SECONDS = 0.2
 
 # The time that the neighbors of a lingering attempt have to finish. One of them may be waiting for its task.
 _DRAIN_SECONDS = 300.0
+
+_HINT = "wait for it in the handler, or start permanent work in @app.on_startup"
 
 
 class Attempts:
@@ -99,19 +101,28 @@ class Attempts:
                 attempt.stack, attempt.signal_at = value, math.inf
             case "returned":
                 attempt.returned = channel.decode_end(value)
+            case "waiting" if not attempt.outcome:
+                log.warning("%s has returned, but is waiting for %s: %s", attempt, value, _HINT)
+                self._session.report(key, {"message": f"the handler has returned; waiting for {value}"})
             case "complete" if not attempt.outcome:
-                # A timeout must not fail an attempt for work that is allowed to outlive it.
+                # The handler has met its timeouts.
                 attempt.is_complete = True
                 attempt.run_deadline += value
-                attempt.progress_deadline += value
-                attempt.progress_timeout += value
+                attempt.progress_deadline = attempt.progress_timeout = math.inf
             case "lingering":
-                log.warning("%s failed and left %s running: replacing its process", attempt, value)
-                attempt.ends_on_exit, attempt.is_complete = True, not attempt.outcome
-                attempt.kill_at = min(attempt.kill_at, clock() + _DRAIN_SECONDS)
-                self._next_check = min(self._next_check, attempt.deadline())
-                self._pool.retire(attempt.process)
-                self._exit_if_drained(attempt.process)
+                log.warning("%s left %s running: replacing its process; %s", attempt, value, _HINT)
+                text = f"the handler has returned; {value} is stopped when the process has no other task"
+                self._session.report(key, {"message": text})
+                if attempt.is_isolation_known:
+                    attempt.kill_at = min(attempt.kill_at, clock() + _DRAIN_SECONDS)
+                    self._next_check = min(self._next_check, attempt.deadline())
+                self._end_on_exit(attempt)
+            case "tainted":
+                attempt.process.tainted = True
+                # The request to stop can cross an end that leaves work running, and a retry can follow.
+                if value is not None and attempt.outcome and not attempt.is_complete:
+                    children.kill_groups(value)
+                    self._end_on_exit(attempt)
 
     def on_exit(self, process: Process, cause: str) -> None:
         """Ends the attempts of a process that no longer runs."""
@@ -181,11 +192,11 @@ class Attempts:
         process = attempt.process
         if attempt.outcome:
             attempt.returned, attempt.signal_at = channel.decode_end(members), math.inf
-            if self._pool.forks and not process.is_dead:
-                # An interruption may leave any library in an inconsistent state, such as a connection with an
-                # unread response. The attempt ends with its process, which also stops all of its threads.
-                attempt.ends_on_exit = True
-                process.request_exit(self._pool.exit_seconds)
+            # An interruption may leave any library in an inconsistent state, such as a connection with an
+            # unread response. The attempt ends with its process, which also stops all of its threads.
+            must_exit = self._pool.forks or (attempt.ends_on_exit and not attempt.is_complete)
+            if must_exit and not process.is_dead:
+                self._end_on_exit(attempt)
                 return
             members = channel.encode_end(attempt.with_log(self._stopped(attempt)))
         elif attempt.log and not members.startswith(channel.SUCCEEDED):
@@ -205,6 +216,11 @@ class Attempts:
             attempt.process.stopping -= 1
         self._pool.vacate(attempt.process, attempt.key)
         self._session.end(attempt.key, members, attempt.started_ms)
+        self._exit_if_drained(attempt.process)
+
+    def _end_on_exit(self, attempt: Attempt) -> None:
+        attempt.ends_on_exit = True
+        self._pool.retire(attempt.process)
         self._exit_if_drained(attempt.process)
 
     def _exit_if_drained(self, process: Process) -> None:

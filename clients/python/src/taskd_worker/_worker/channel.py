@@ -13,11 +13,12 @@
 |                 | `log, key, line`                    | A captured log record                             |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |
+|                 | `waiting, key, name`                | The attempt has waited for a job for a long time  |
 |                 | `complete, key, seconds`            | The result is final, and the wait has this limit  |
-|                 | `lingering, key, name`              | A failed attempt needs its process to exit        |
+|                 | `lingering, key, name`              | The attempt needs its process to exit             |
+|                 | `tainted, key, pids`                | The attempt may leave code running when it ends   |
 |                 | `end, key, end`                     | The attempt has ended                             |
 |                 | `retire, reason`                    | Replace this process                              |
-|                 | `tainted`                           | A finished attempt may have left code running     |
 |                 | `spent`                             | An extra process has no background work left      |
 """
 

@@ -19,6 +19,7 @@ from .._app import App
 from .._endpoints import Settings
 from .._log import logger
 from . import channel, fork_parent, guard, incidents, loading, logs, offloading
+from .children import Children
 from .executor import Executor
 from .process_executor import ProcessExecutor
 from .thread_executor import ThreadExecutor
@@ -27,7 +28,7 @@ _SUPERVISOR_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def main(config: dict[str, Any], descriptors: list[int]) -> None:
-    sock, dump = _attach(*descriptors)
+    sock, dump, children = _attach(*descriptors)
     guard.signal_on_parent_death(signal.SIGKILL)
     _restore_signals_in_forks()
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -38,21 +39,26 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
     with _reporting_errors(sock):
         app, settings = _load(config)
     if config["pool"] == "thread":
-        _serve(ThreadExecutor(app, config, sock), app, settings, config, sock)
+        _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
     elif forked := fork_parent.serve(sock):
+        os.close(children.descriptor)
         _run_forked(forked, app, settings, config, dump)
     # The descriptor stays open during the application's exit handlers.
     sock.detach()
 
 
-def _attach(channel_fd: int, guard_fd: int, dump: int) -> tuple[socket.socket, int]:
-    """Starts the guard, and returns the channel and the descriptor for `faulthandler`."""
+def _attach(
+    channel_fd: int, guard_fd: int, dump: int, children_fd: int
+) -> tuple[socket.socket, int, Children]:
+    """Starts the guard, and returns the channel, the descriptor for `faulthandler` and the subprocesses."""
     # Service managers signal every process of a service, but only the supervisor decides when to stop.
     # Unlike SIG_IGN, a handler is not inherited by the programs that tasks execute.
     for number in _SUPERVISOR_SIGNALS:
         signal.signal(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    guard.start(guard_fd, channel_fd)
+    children = Children(children_fd)
+    guard.start(guard_fd, channel_fd, children)
+    os.set_inheritable(children_fd, False)
     os.set_inheritable(dump, False)
     sock = socket.socket(fileno=channel_fd)
     sock.set_inheritable(False)
@@ -60,7 +66,7 @@ def _attach(channel_fd: int, guard_fd: int, dump: int) -> tuple[socket.socket, i
     sock.setblocking(True)
     # The end of the channel tells the supervisor that this process has exited.
     os.register_at_fork(after_in_child=sock.close)
-    return sock, dump
+    return sock, dump, children
 
 
 def _run_forked(
@@ -69,13 +75,13 @@ def _run_forked(
     code = 1
     try:
         os.setpgid(0, 0)
-        sock, own_dump = _attach(*forked.descriptors)
+        sock, own_dump, children = _attach(*forked.descriptors)
         os.dup2(own_dump, dump, inheritable=False)
         os.close(own_dump)
         channel.Sender(sock).send("forked", os.getpid())
         forked.inheritance.after_fork()
         config = {**config, "incidents": forked.incidents}
-        _serve(ProcessExecutor(app, config, sock, dump), app, settings, config, sock)
+        _serve(ProcessExecutor(app, config, sock, children, dump), app, settings, config, sock)
         atexit._run_exitfuncs()
         logging.shutdown()
         code = 0
@@ -97,7 +103,7 @@ def _serve(
     executor.sender.send("ready", description)
     executor.serve()
     if not all(work.is_lingering for work in executor.running.copy().values()):
-        guard.kill_own_group()
+        guard.kill_own_group(executor.children)
     executor.shut_down()
     incidents.flush()
 

@@ -37,8 +37,11 @@ def _create_task(create: Callable[..., Any], /, coro: Any, **options: Any) -> An
     if work := current():
         frame = getattr(coro, "cr_frame", None)
         if (frame and not is_service(frame.f_globals)) or not is_service(requester()):
+            # A library's own coroutine is a service, such as the heartbeat of a connection.
+            is_own = (frame and is_application(frame.f_globals)) or is_application(requester())
+            hold = Hold.BRIEFLY if is_own else Hold.IF_FAILED
             name = f"the coroutine {frame.f_code.co_name}" if frame else "a coroutine"
-            work.add(weak_probe(task, lambda task: not task.done()), Hold.IF_FAILED, name)
+            work.add(weak_probe(task, lambda task: not task.done()), hold, name)
     return task
 
 
@@ -56,5 +59,5 @@ def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> 
             has_fired = True
 
     timer = create(when, fire, **options)
-    work.add(lambda: not has_fired and not timer.cancelled(), Hold.IF_FAILED, "a timer")
+    work.add(lambda: not has_fired and not timer.cancelled(), Hold.BRIEFLY, "a timer")
     return timer

@@ -21,28 +21,30 @@ from typing import Any
 from .. import _execution
 from .._app import App
 from .._context import Context
+from .._errors import RequestError
 from .._execution import End
 from .._log import logger
+from .._transport import Request
 from . import capture, channel, scopes, subprocesses
 from .channel import Key, Message
+from .children import Children
 from .work import Hold, Work, owner
 
-# Work that runs for this long after its handler has returned may be a permanent service.
-_LONG_WAIT_SECONDS = 30.0
-
-# The time that work has to finish, before it is either left running or stopped.
+# The time that work has to finish before it is stopped, unless the task sets `stop_grace`. A longer wait for
+# a job is reported.
 _GRACE_SECONDS = 5.0
 
-_HINT = "start permanent background work in @app.on_startup"
+_LOOKUP_SECONDS = 2.0
 
 _POLL_SECONDS_MIN = 0.001
 _POLL_SECONDS_MAX = 0.05
 
 
 class Executor(ABC):
-    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket) -> None:
+    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket, children: Children) -> None:
         self.running: dict[Key, Work] = {}
         self.sender = channel.Sender(sock)
+        self.children = children
         self._app = app
         self._concurrency: int = config["concurrency"]
         self._memory_max: int | None = config["memory_max"]
@@ -50,7 +52,6 @@ class Executor(ABC):
         self._decoder = channel.Decoder()
         self._pid = os.getpid()
         self._initial_members: set[int] = set()
-        self._is_tainted = False
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def prepare(self) -> None:
@@ -61,9 +62,7 @@ class Executor(ABC):
         if self._app._capture_logs:
             capture.install(self._send)
         # The guard, and helpers that the application has started, belong to no attempt.
-        self._initial_members = set(subprocesses.members() or ())
-        for pid in self._initial_members:
-            subprocesses.assign(pid, None)
+        self._initial_members = {self._pid, *(subprocesses.members(os.getpgrp()) or ())}
 
     @abstractmethod
     def serve(self) -> None:
@@ -88,7 +87,7 @@ class Executor(ABC):
             self._await(result)
 
     def _accept(self, start: dict[str, Any]) -> Work:
-        work = Work(Context(start, self._report))
+        work = Work(Context(start, self._report), self.children, self._initial_members)
         self.running[work.key] = work
         return work
 
@@ -118,28 +117,35 @@ class Executor(ABC):
         if os.getpid() != self._pid:
             # A process that the handler forked has returned from the handler.
             os._exit(0)
-        if not _needs_full_stop(work, end):
-            return work.hold() >= Hold.BRIEFLY
-        return bool(work.hold()) or work.has_spawned
+        weakest = weakest_awaited(work, end)
+        return work.hold() >= weakest or (work.has_spawned and weakest <= Hold.BRIEFLY)
 
     def _wait_for_work(self, work: Work, end: End) -> None:
         """Waits until the attempt can end, is stopped, or is lingering, which needs the process to exit."""
         context = work.context
         self._send("returned", work.key, channel.encode_end(end))
+        if not work.is_lock_known and not context.cancelled and work.leftover():
+            work.is_locked = self._look_up_lock(context.id)
         # As for the handler itself, the supervisor enforces the timeouts.
-        if not self._wait_while(lambda: work.hold() is Hold.ALWAYS, _LONG_WAIT_SECONDS):
-            logger().warning("%s %s.%d is waiting for a job: %s", context.kind, *work.key, _HINT)
-            self._wait_while(lambda: work.hold() is Hold.ALWAYS)
-        if not _needs_full_stop(work, end):
-            seconds = _LONG_WAIT_SECONDS if work.is_locked else _GRACE_SECONDS
-            self._send("complete", work.key, seconds)
-            if not self._wait_while(lambda: not context.cancelled and work.hold() >= Hold.BRIEFLY, seconds):
-                logger().warning(
-                    "%s %s.%d left %s running: %s", context.kind, *work.key, work.leftover(), _HINT
-                )
-        elif not self._wait_while(lambda: not context.cancelled and work.leftover(), _GRACE_SECONDS):
+        jobs = Hold.IF_LOCKED if work.is_locked else Hold.ALWAYS
+        if not self._wait_while(lambda: work.leftover(jobs), _GRACE_SECONDS):
+            self._send("waiting", work.key, work.leftover(jobs) or "a job")
+            self._wait_while(lambda: work.leftover(jobs))
+        weakest, grace_ms = weakest_awaited(work, end), context._start.get("stop_grace_ms")
+        seconds = _GRACE_SECONDS if grace_ms is None else grace_ms / 1000
+        self._send("complete", work.key, seconds)
+        if not self._wait_while(lambda: not context.cancelled and work.leftover(weakest), seconds):
             work.is_lingering = True
-            self._send("lingering", work.key, work.leftover())
+            self._send("lingering", work.key, work.leftover(weakest) or "work")
+
+    def _look_up_lock(self, task: str) -> bool:
+        """Returns false if a node confirms that the task has no lock and no concurrency limit."""
+        request = Request("GET", f"/v1/tasks/{task}", deadline=time.monotonic() + _LOOKUP_SECONDS)
+        try:
+            rules = self._app._client.request(request)["spec"].get("rules") or {}
+        except (RequestError, KeyError):
+            return True
+        return bool(rules.get("limits"))
 
     def _wait_while(self, condition: Callable[[], object], seconds: float = math.inf) -> bool:
         """Returns false if the condition is still true after `seconds`."""
@@ -156,9 +162,14 @@ class Executor(ABC):
         work.has_ended = True
         del self.running[work.key]
         messages: list[Message] = []
-        if not self._is_tainted and (work.hold() or work.has_spawned or _has_alarm()):
-            self._is_tainted = True
-            messages.append(("tainted",))
+        is_stopped = work.context.cancelled
+        if work.hold() or (work.has_spawned and not is_stopped):
+            pids = work.subprocesses()
+            if pids and not is_stopped:
+                self.children.release(pids)
+            messages.append(("tainted", work.key, pids))
+        elif _has_alarm():
+            messages.append(("tainted", work.key, None))
         if self._memory_max and (used := _resident_bytes()) > self._memory_max:
             messages.append(("retire", f"it uses {used >> 20} MiB of memory"))
         return [*messages, ("end", work.key, channel.encode_end(end))]
@@ -176,11 +187,14 @@ def format_stack(frame: FrameType | None) -> str:
     return _execution._shortened("Traceback (most recent call last):\n" + "".join(lines))
 
 
-def _needs_full_stop(work: Work, end: End) -> bool:
-    """Returns true if the attempt did not succeed, and a retry or the next holder of a lock can follow it."""
+def weakest_awaited(work: Work, end: End) -> Hold:
+    """Returns the weakest hold of the work that must have stopped before the attempt ends."""
+    if end["outcome"] == "succeeded":
+        return Hold.BRIEFLY if work.is_locked else Hold.ALWAYS
     if end["outcome"] == "failed" and not end.get("snoozed"):
-        return work.is_locked or (work.context.retries_left > 0 and not end["permanent"])
-    return bool(end["outcome"] != "succeeded")
+        is_retried = work.context.retries_left > 0 and not end["permanent"]
+        return Hold.IF_FAILED if work.is_locked or is_retried else Hold.ALWAYS
+    return Hold.IF_FAILED
 
 
 def _has_alarm() -> bool:

@@ -15,8 +15,8 @@ from . import channel, guard
 from .channel import Incident
 from .fork_safety import Inheritance
 
-# The channel, the guard's pipe and the pipe for `faulthandler`.
-_DESCRIPTORS_PER_PROCESS = 3
+# The channel, the guard's pipe, the pipe for `faulthandler` and the file of subprocesses.
+_DESCRIPTORS_PER_PROCESS = 4
 
 # More than the pending requests can carry.
 _DESCRIPTORS_MAX = 64

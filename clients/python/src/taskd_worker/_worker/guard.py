@@ -11,6 +11,8 @@ import warnings
 from contextlib import suppress
 from typing import NoReturn
 
+from .children import Children
+
 # The end of the lease, as the supervisor writes it to the guard's pipe.
 DEADLINE = struct.Struct("d")
 
@@ -53,7 +55,7 @@ def fork() -> int:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def start(pipe: int, channel: int) -> None:
+def start(pipe: int, channel: int, children: Children) -> None:
     """Forks a process that kills this process group when `pipe` is closed or its last deadline passes.
 
     A thread could not do this while a handler holds the GIL. The parent-death signal is not sufficient
@@ -62,22 +64,26 @@ def start(pipe: int, channel: int) -> None:
     if fork() == 0:
         try:
             os.close(channel)
-            _watch(pipe)
+            _watch(pipe, children)
         finally:
-            kill_own_group()
+            kill_own_group(children)
     os.close(pipe)
 
 
-def kill_own_group() -> NoReturn:
-    os.killpg(0, signal.SIGKILL)
+def kill_own_group(children: Children) -> NoReturn:
+    try:
+        children.kill()
+    finally:
+        os.killpg(0, signal.SIGKILL)
     os._exit(1)
 
 
-def _watch(pipe: int) -> None:
+def _watch(pipe: int, children: Children) -> None:
     deadline = math.inf
     poller = select.poll()
     poller.register(pipe, select.POLLIN)
     while True:
+        children.purge()
         if poller.poll(max(min(deadline - clock(), CLOCK_CHECK_SECONDS), 0) * 1000):
             data = os.read(pipe, 512 * DEADLINE.size)
             if not data:

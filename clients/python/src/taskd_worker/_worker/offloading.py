@@ -11,6 +11,7 @@ import contextvars
 import functools
 import itertools
 import logging
+import math
 import os
 import queue
 import subprocess
@@ -24,10 +25,12 @@ from typing import Any
 
 from . import scopes, subprocesses
 from .origin import is_application, is_service, requester
-from .work import Hold, Work, current, owner, thread_owners, weak_probe
+from .work import Hold, Work, current, owner, service_threads, thread_owners, weak_probe
 
 # These modules wrap `Thread.start`, so their caller is the one that starts the thread.
 _WRAPPERS = ("sentry_sdk.integrations.threading", "opentelemetry.instrumentation.threading")
+
+_SPAWN_FUNCTIONS = ("fork", "forkpty", "posix_spawn", "posix_spawnp")
 
 
 class LoopExecutor(ThreadPoolExecutor):
@@ -46,17 +49,19 @@ def install() -> None:
     wrap(threading.Thread, "start", _start_thread)
     wrap(ThreadPoolExecutor, "submit", _submit)
     wrap(Future, "__init__", _create_future)
+    wrap(Future, "add_done_callback", _add_callback)
     wrap(queue.Queue, "get", _get)
     wrap(queue.Queue, "put", _put)
     for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue):
         wrap(kind, "_get", _take)
     wrap(subprocess.Popen, "__init__", _start_process)
     wrap(BaseProcess, "start", _start_process)
-    for name in ("system", "posix_spawn", "posix_spawnp"):
+    wrap(os, "system", _system)
+    for name in _SPAWN_FUNCTIONS:
         wrap(os, name, _spawn)
+    for name in ("system", *_SPAWN_FUNCTIONS):
         # `pickle` looks up a function in its module, as for `pool.map(os.system, commands)`.
         getattr(os, name).__module__ = "os"
-    os.register_at_fork(before=_note_spawn)
 
 
 def wrap(target: object, name: str, wrapper: Callable[..., Any]) -> None:
@@ -85,35 +90,51 @@ def _start_thread(start: Callable[..., None], thread: threading.Thread) -> None:
         start(thread)
         return
     work = thread_owners[thread] = current()
+    if _hold(thread) is Hold.IF_FAILED:
+        service_threads.add(thread)
     start(thread)
     if work:
-        is_own = is_application(caller.f_globals) and not _has_library_class(thread)
-        is_daemon = thread.daemon and thread.daemon is not INHERITED_DAEMON
-        hold = Hold.BRIEFLY if is_own and not is_daemon else Hold.IF_FAILED
-        work.add(weak_probe(thread, threading.Thread.is_alive), hold, f"the thread {thread.name!r}")
+        work.add(weak_probe(thread, threading.Thread.is_alive), _hold(thread), f"the thread {thread.name!r}")
 
 
-def _has_library_class(thread: threading.Thread) -> bool:
-    module = sys.modules.get(type(thread).__module__, threading)
-    return module is not threading and not is_application(vars(module))
+def _hold(started: object) -> Hold:
+    """With `daemon=True`, the creator of a thread or a process declares that it is a service."""
+    daemon = getattr(started, "daemon", False)
+    return Hold.IF_FAILED if daemon and daemon is not INHERITED_DAEMON else Hold.BRIEFLY
 
 
-def _note_spawn() -> None:
+def _note_spawn() -> Work | None:
     """Listing the process group is slow, so it is limited to attempts that have started a process."""
     if work := current():
         work.has_spawned = True
+    return work
+
+
+def _system(system: Callable[..., int], /, *args: Any, **kwargs: Any) -> int:
+    _note_spawn()
+    return system(*args, **kwargs)
 
 
 def _spawn(spawn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    _note_spawn()
-    return spawn(*args, **kwargs)
+    caller = sys._getframe(2).f_globals
+    if caller is vars(subprocess) or is_service(caller):
+        return spawn(*args, **kwargs)
+    work, result = _note_spawn(), spawn(*args, **kwargs)
+    if work and (pid := result[0] if isinstance(result, tuple) else result):
+        work.add_subprocess(pid, Hold.BRIEFLY)
+    return result
 
 
 def _start_process(start: Callable[..., None], process: Any, /, *args: Any, **kwargs: Any) -> None:
-    _spawn(start, process, *args, **kwargs)
     is_pool_worker = isinstance(process, BaseProcess) and is_service(sys._getframe(2).f_globals)
-    work = None if is_pool_worker else current()
-    subprocesses.assign(process.pid, work.key if work else None)
+    # The worker itself runs `ps` on macOS.
+    work = None if args and args[0] is subprocesses.PS_COMMAND else _note_spawn()
+    try:
+        start(process, *args, **kwargs)
+    finally:
+        # The handler can be interrupted when the process already exists.
+        if work and not is_pool_worker and (pid := getattr(process, "pid", None)):
+            work.add_subprocess(pid, _hold(process))
 
 
 class _Consumers:
@@ -121,15 +142,20 @@ class _Consumers:
 
     def __init__(self, jobs: queue.Queue[Any]) -> None:
         self._has_backlog = weak_probe(jobs, queue.Queue.qsize)
-        self.is_busy: dict[threading.Thread, bool] = {}
-        """True for a thread that has taken an item, and has not requested the next one."""
+        self.taken = 0
+        """The number of items that the consumers have taken."""
+        self.items: dict[threading.Thread, int] = {}
+        """The number of the item that each thread has taken, or -1 after it has requested the next one."""
         self.include_handlers = False
         """True if handlers read from the queue, which then contains results or connections, not jobs."""
 
-    def have_items(self) -> bool:
-        # A thread is marked as busy before its item leaves the queue, so this order misses no item.
-        has_backlog = self._has_backlog()
-        return any((has_backlog or busy) and each.is_alive() for each, busy in self.is_busy.copy().items())
+    def have_items(self, first: int, end: float) -> bool:
+        """Returns true if an item with a number in this range is queued for a consumer or in progress."""
+        # A thread is given its number before its item leaves the queue, so this order misses no item.
+        is_queued = self._has_backlog() and self.taken < end
+        return any(
+            (is_queued or first <= n < end) and each.is_alive() for each, n in self.items.copy().items()
+        )
 
 
 def _consumers(jobs: queue.Queue[Any]) -> _Consumers:
@@ -139,11 +165,11 @@ def _consumers(jobs: queue.Queue[Any]) -> _Consumers:
 
 def _get(get: Callable[..., Any], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> Any:
     if (thread := threading.current_thread()) in thread_owners:
-        is_busy = _consumers(jobs).is_busy
-        if thread not in is_busy:
-            for exited in [other for other in is_busy.copy() if not other.is_alive()]:
-                is_busy.pop(exited, None)
-        is_busy[thread] = False
+        items = _consumers(jobs).items
+        if thread not in items:
+            for exited in [other for other in items.copy() if not other.is_alive()]:
+                items.pop(exited, None)
+        items[thread] = -1
     elif owner.get():
         _consumers(jobs).include_handlers = True
     return get(jobs, *args, **kwargs)
@@ -151,14 +177,23 @@ def _get(get: Callable[..., Any], jobs: queue.Queue[Any], /, *args: Any, **kwarg
 
 def _take(take: Callable[..., Any], jobs: queue.Queue[Any]) -> Any:
     if (thread := threading.current_thread()) in thread_owners:
-        _consumers(jobs).is_busy[thread] = True
+        consumers = _consumers(jobs)
+        consumers.items[thread] = consumers.taken
+        consumers.taken += 1
     return take(jobs)
 
 
 def _put(put: Callable[..., None], jobs: queue.Queue[Any], /, *args: Any, **kwargs: Any) -> None:
+    if not (work := current()) or (consumers := _consumers(jobs)).include_handlers:
+        put(jobs, *args, **kwargs)
+        return
+    first = consumers.taken
     put(jobs, *args, **kwargs)
-    if (work := current()) and not (consumers := _consumers(jobs)).include_handlers:
-        work.add(consumers.have_items, Hold.IF_FAILED, "the consumer of a queue")
+    is_fifo = not isinstance(jobs, queue.LifoQueue | queue.PriorityQueue)
+    end = queue.Queue.qsize(jobs) + consumers.taken if is_fifo else math.inf
+    # A library's own queue is a buffer, such as for telemetry.
+    hold = Hold.IF_LOCKED if is_application(requester()) else Hold.IF_FAILED
+    work.add(functools.partial(consumers.have_items, first, end), hold, "the consumer of a queue")
 
 
 def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -175,7 +210,7 @@ def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *arg
         work.add(is_pending, Hold.ALWAYS)
     # If `sync_to_async` is the coroutine of an asyncio task, its caller is the worker's event loop.
     elif is_own or str(requester().get("__package__")).startswith("taskd_worker"):
-        work.add_job(is_pending)
+        work.add(is_pending, Hold.IF_LOCKED)
     else:
         # A library can run a permanent service as a job.
         work.add(is_pending, Hold.BRIEFLY)
@@ -200,9 +235,29 @@ def _create_future(create: Callable[..., None], future: Future[Any]) -> None:
     create(future)
     if work := current():
         if sys._getframe(2).f_code.co_name == "submit":
-            work.add_job(weak_probe(future, _is_pending))
+            hold = Hold.IF_LOCKED
         else:
-            work.add(weak_probe(future, _is_pending), Hold.IF_FAILED)
+            hold = Hold.BRIEFLY if is_application(requester()) else Hold.IF_FAILED
+        work.add(weak_probe(future, _is_pending), hold)
+
+
+def _add_callback(add: Callable[..., None], future: Future[Any], fn: Callable[..., object]) -> None:
+    """A callback runs in the executor's thread, when its future is already done."""
+    if not (work := current()) or not is_application(sys._getframe(2).f_globals):
+        add(future, fn)
+        return
+    has_returned = False
+
+    def call(future: Future[Any]) -> None:
+        nonlocal has_returned
+        try:
+            _run_for(work, fn, future)
+        finally:
+            has_returned = True
+
+    add(future, call)
+    is_unfinished = weak_probe(future, lambda _: not has_returned)
+    work.add(is_unfinished, Hold.BRIEFLY, "the callback of a future")
 
 
 def _is_pending(future: Future[Any]) -> bool:
@@ -217,7 +272,7 @@ def _track_anyio(thread: threading.Thread, jobs: queue.Queue[Any]) -> None:
         original(job, *args, **kwargs)
         number = next(numbers)
         if job is not None and (work := current()):
-            work.add_job(lambda: finished <= number and thread.is_alive())
+            work.add(lambda: finished <= number and thread.is_alive(), Hold.IF_LOCKED)
 
     def get(original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         match job := original(*args, **kwargs):
@@ -242,7 +297,9 @@ def _track_multiprocessing() -> None:
         if work := current():
             job, unfinished, workers = result._job, pool._cache, pool._pool
             # A terminated pool never completes its results, but its threads finish their current jobs.
-            work.add_job(lambda: job in unfinished and any(each.is_alive() for each in workers[:]))
+            work.add(
+                lambda: job in unfinished and any(each.is_alive() for each in workers[:]), Hold.IF_LOCKED
+            )
 
     module = sys.modules["multiprocessing.pool"]
     wrap(module.ApplyResult, "__init__", create_result)

@@ -8,13 +8,15 @@ from typing import Any
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
 # These packages pass on work that their caller has requested.
-_INTERMEDIARIES = frozenset({"asgiref", "asyncio", "concurrent", "ddtrace", "opentelemetry", "sentry_sdk"})
+_INTERMEDIARIES = frozenset(
+    {"asgiref", "asyncio", "concurrent", "ddtrace", "opentelemetry", "queue", "sentry_sdk"}
+)
 
 # The threads, coroutines and processes of these packages run no work of an attempt, apart from tracked jobs.
-# An omission costs the replacement of a process after a failure, but never causes an overlap.
+# An omission costs the replacement of a process, but never causes an overlap.
 _SERVICES = frozenset(
     {"anyio", "asyncio", "concurrent", "logging", "multiprocessing", "taskd_worker"}
-    | {"ddtrace", "opentelemetry", "psycopg_pool", "pymongo", "sentry_sdk", "tqdm"}
+    | {"aiosqlite", "ddtrace", "joblib", "opentelemetry", "psycopg_pool", "pymongo", "sentry_sdk", "tqdm"}
 )
 
 # The top-level packages that define the app or its tasks. They can be installed like libraries.

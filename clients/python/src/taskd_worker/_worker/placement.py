@@ -45,6 +45,8 @@ class Placement:
         self._session = session
         self._pool = pool
         self._suspects: dict[str, None] = {}
+        # The attempts that were running when an isolated assignment first waited in vain for an idle process.
+        self._long_attempts: set[Key] = set()
 
     def add(self, start: dict[str, Any], now: float) -> None:
         key = (start["attempt"]["task"], start["attempt"]["number"])
@@ -71,17 +73,23 @@ class Placement:
     def place(self, now: float) -> Iterator[tuple[Key, dict[str, Any], Process]]:
         """Yields the assignments that can start, each with the process whose slot it now occupies."""
         isolated: list[Key] = []
+        is_draining = False
         for key, (start, isolate, received_at) in list(self.waiting.items()):
-            process = None if isolated and self._pool.lacks_extras else self._pool.choose(isolate)
+            process = None if is_draining else self._pool.choose(isolate)
             if self._session.leaving or now >= self._session.kill_at:
                 self.decline(key)
             elif process and (not process.stopping or now >= received_at + _STOPPING_SECONDS):
                 del self.waiting[key]
                 self._pool.occupy(process, key, isolate)
+                if isolate:
+                    self._long_attempts.clear()
                 yield key, start, process
             elif now >= received_at + _STARTING_SECONDS:
                 self.decline(key, "no handler process became available in time")
+                if isolate and not self._long_attempts:
+                    self._long_attempts.update(*(each.attempts for each in self._pool.processes))
             elif isolate:
+                is_draining = is_draining if isolated else self._must_drain()
                 isolated.append(key)
         if isolated:
             others = [k for k in isolated if k[1] == 1 or self.waiting[k].start["kind"] in self.at_most_once]
@@ -89,3 +97,10 @@ class Placement:
             for key in isolated[self._pool.provide_fresh(len(isolated), limit, now) :]:
                 if now >= self.waiting[key].received_at + _BUSY_SECONDS:
                     self.decline(key, "the task needs its own process, and the worker has none available")
+
+    def _must_drain(self) -> bool:
+        """Returns true if other assignments must wait, so that a process becomes idle for an isolated one."""
+        return self._pool.lacks_fresh() and any(
+            process.ready and process.attempts.isdisjoint(self._long_attempts)
+            for process in self._pool.processes
+        )

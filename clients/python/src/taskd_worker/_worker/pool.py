@@ -26,6 +26,12 @@ _FORK_SECONDS = 10.0
 _EXTRA_LOAD_SECONDS = 600.0
 _EXTRA_IDLE_SECONDS = 30.0
 
+# The time after a failed start for which isolated attempts do not wait for a new process.
+_FAILING_SECONDS = 60.0
+
+# A start is considered to hang if it takes twice as long as the worker's own start, plus this time.
+_SLOW_START_SECONDS = 20.0
+
 # The time for which an extra process remains for the background work of its attempt, unless room is needed.
 _EXTRA_BACKGROUND_SECONDS = 600.0
 
@@ -55,11 +61,6 @@ class Pool:
         self.forks: bool = config["pool"] == "process"
         self.is_shared: bool = config["concurrency"] > 1
         """True if regular processes run several attempts concurrently."""
-        self.lacks_extras = False
-        """True if extra processes cannot load the app, for example because it binds a port.
-
-        An isolated attempt then waits for a regular process to become idle, and runs in its replacement.
-        """
         self._selector = selector
         self._size = size
         self._slots: int = size * config["concurrency"]
@@ -70,6 +71,24 @@ class Pool:
         self._start_at = dict.fromkeys(Role, 0.0)
         self._check_at = 0.0
         self._replacing = True
+        # The role of the processes that are started for isolated attempts.
+        self._fresh_role = Role.REGULAR if self.forks else Role.EXTRA
+        self._failing_until = 0.0
+        self._created_at = clock()
+        self._slow_start_seconds = math.inf
+
+    def lacks_fresh(self) -> bool:
+        """Returns true if new processes fail or hang at startup.
+
+        The code on disk may be broken, or the app may bind a port. Only stopping a healthy process could
+        tell these apart, so an isolated attempt runs alone in a process that has run other tasks.
+        """
+        now = clock()
+        return now < self._failing_until or any(
+            now >= process.started_at + self._slow_start_seconds
+            for process in [*self.processes, *self.parents]
+            if self._is_needed_for_fresh(process) and not process.ready and not process.retired
+        )
 
     def slots(self) -> int:
         counts = [
@@ -79,15 +98,17 @@ class Pool:
 
     def choose(self, isolate: bool) -> Process | None:
         """Returns the least loaded process with a free slot, avoiding those that may soon be killed."""
-        best = None
+        best, accepts_used = None, isolate and self.lacks_fresh()
         for process in self.processes:
             if not process.ready or len(process.attempts) >= process.capacity:
                 continue
+            is_regular = process.role is Role.REGULAR
             if isolate:
                 # No inspection can prove that an earlier attempt has left nothing behind.
-                if process.served or (process.capacity > 1 and not self.lacks_extras):
+                is_fresh = not process.served and process.capacity == 1
+                if not is_fresh and not (accepts_used and is_regular and not process.attempts):
                     continue
-            elif process.role is Role.EXTRA:
+            elif not is_regular:
                 continue
             if not process.attempts:
                 return process
@@ -129,14 +150,12 @@ class Pool:
         if self.forks:
             self._replace_idle(wanted)
             return wanted
-        if self.lacks_extras:
-            self._replace_idle(wanted)
-            # An extra process would compete with the replacement for whatever only one process can have.
-            if not any(process.ready for process in self.processes):
-                for process in self.processes:
-                    if process.role is Role.EXTRA and not process.retired:
-                        process.kill()
-                return wanted
+        # An extra process would compete with a regular one for whatever only one process can have.
+        if self.lacks_fresh() and not any(process.ready for process in self.processes):
+            for process in self.processes:
+                if process.role is Role.EXTRA and not process.retired:
+                    process.kill()
+            return wanted
         extras = [process for process in self.processes if process.role is Role.EXTRA]
         loading = sum(not process.ready and not process.retired for process in extras)
         if loading < min(wanted, _STARTING_MAX):
@@ -195,11 +214,22 @@ class Pool:
                 self._retire_idle_extra()
 
     def _replace_idle(self, wanted: int) -> None:
-        """Retires idle regular processes, until `wanted` replacements are expected."""
-        active = [p for p in self.processes if p.role is Role.REGULAR and (p.ready or p.attempts)]
+        """Starts to replace idle regular processes, until `wanted` replacements are expected."""
+        regular = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
+        active = [process for process in regular if process.ready or process.attempts]
         missing = max(wanted - max(self._size - len(active), 0), 0)
         for process in [p for p in active if p.served and not p.attempts][:missing]:
-            self.retire(process)
+            process.outdated, self._check_at = True, 0
+
+    def _is_needed_for_fresh(self, process: Process) -> bool:
+        if process.role is Role.PARENT:
+            return not any(parent.ready for parent in self.parents)
+        return process.role is self._fresh_role
+
+    def _note_failed_start(self, now: float) -> None:
+        if now >= self._failing_until and any(process.ready for process in self.processes):
+            log.warning("cannot start a new process, so isolated tasks run alone in an existing one")
+        self._failing_until = now + _FAILING_SECONDS
 
     def _has_room(self) -> bool:
         return len(self.processes) < self._size + self._slots
@@ -222,6 +252,7 @@ class Pool:
             process = Process(role, config, parent, self._selector, self._on_message)
         except OSError as error:
             log.error("cannot start a handler process: %s", error)
+            self._note_failed_start(now)
             self._back_off(role, now)
             return
         (self.parents if role is Role.PARENT else self.processes).append(process)
@@ -257,15 +288,10 @@ class Pool:
                 if not process.retired:
                     log.info("replacing handler process %d because %s", process.pid, reason)
                     self.retire(process)
-            case ("tainted",):
-                process.tainted = True
             case ("spent",):
                 self.retire(process)
             case ("error", text):
                 process.error = text
-                if process.role is Role.EXTRA and not self.lacks_extras:
-                    self.lacks_extras = True
-                    log.warning("cannot start another process, so other tasks must wait for isolated tasks")
             case ("ready", _):
                 if not process.retired:
                     self._forward(process, message)
@@ -274,9 +300,12 @@ class Pool:
                 self._forward(process, message)
 
     def _on_ready(self, process: Process) -> None:
-        process.ready, self._check_at = True, 0
+        process.ready, process.has_started, self._check_at = True, True, 0
+        if process.role is Role.REGULAR and self._slow_start_seconds == math.inf:
+            self._slow_start_seconds = 2 * (clock() - self._created_at) + _SLOW_START_SECONDS
+        if process.role is self._fresh_role:
+            self._failing_until = 0
         if process.role is Role.EXTRA:
-            self.lacks_extras = False
             process.deadline = clock() + _EXTRA_IDLE_SECONDS
         elif process.role is Role.PARENT:
             for other in self.processes:
@@ -295,6 +324,8 @@ class Pool:
         (self.parents if process.role is Role.PARENT else self.processes).remove(process)
         process.close(code)
         now, self._check_at = clock(), 0
+        if not process.has_started and not process.exiting and self._is_needed_for_fresh(process):
+            self._note_failed_start(now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:
             self._delay[process.role] = 0
         elif not process.exiting:

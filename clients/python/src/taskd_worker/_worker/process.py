@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from . import channel, guard
+from . import channel, children, guard
 from .channel import Key, Message
 from .peer import Peer
 
@@ -60,6 +60,8 @@ class Process:
         """The number of attempts that have been asked to stop."""
         self.ready = False
         """True while the process accepts work."""
+        self.has_started = False
+        """True if the process has ever been ready."""
         self.retired = False
         """True if the process will never accept work again."""
         self.outdated = False
@@ -86,7 +88,9 @@ class Process:
             theirs.enter_context(their_socket)
             their_guard, self._guard = _pipe(theirs, ours)
             self._dump, their_dump = _pipe(ours, theirs)
-            descriptors = [their_socket.fileno(), their_guard, their_dump]
+            self._children = children.Children(children.create_file())
+            ours.callback(os.close, self._children.descriptor)
+            descriptors = [their_socket.fileno(), their_guard, their_dump, self._children.descriptor]
             if parent:
                 parent.peer.send_descriptors(descriptors, "fork", self.serial, config["incidents"])
             else:
@@ -155,6 +159,7 @@ class Process:
         if self.pid:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self.pid, signal.SIGKILL)
+            self._children.kill()
         else:
             self.set_lease(0)
 

@@ -24,14 +24,17 @@ from .._app import App
 from .._errors import Interrupted
 from .._execution import End
 from . import channel, event_loop
+from .children import Children
 from .executor import Executor, format_stack
 from .scopes import Variables
 from .work import Work
 
 
 class ProcessExecutor(Executor):
-    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket, dump: int) -> None:
-        super().__init__(app, config, sock)
+    def __init__(
+        self, app: App, config: dict[str, Any], sock: socket.socket, children: Children, dump: int
+    ) -> None:
+        super().__init__(app, config, sock, children)
         self._dump = dump
         self._accepted: deque[Work] = deque()
         # The attempt whose handler is running and has not been interrupted.

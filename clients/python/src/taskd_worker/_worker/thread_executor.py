@@ -18,7 +18,8 @@ from .._execution import End
 from .._log import logger
 from . import channel, event_loop, incidents, subprocesses
 from .channel import Key
-from .executor import Executor, format_stack
+from .children import Children
+from .executor import Executor, format_stack, weakest_awaited
 from .offloading import INHERITED_DAEMON
 from .scopes import Variables
 from .work import Work
@@ -28,8 +29,8 @@ Ended = tuple[Work, End]
 
 
 class ThreadExecutor(Executor):
-    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket) -> None:
-        super().__init__(app, config, sock)
+    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket, children: Children) -> None:
+        super().__init__(app, config, sock, children)
         self._is_extra: bool = config.get("is_extra", False)
         self._queue: WorkQueue[Work] = WorkQueue()
         self._threads: dict[Work, int] = {}
@@ -95,7 +96,7 @@ class ThreadExecutor(Executor):
     def _finish_later(self, work: Work, end: End) -> None:
         self._wait_for_work(work, end)
         # The supervisor ends these waits by killing the process group.
-        self._wait_while(lambda: work.is_lingering and work.leftover())
+        self._wait_while(lambda: work.is_lingering and work.leftover(weakest_awaited(work, end)))
         self._wait_while(lambda: work.context.cancelled and (work.hold() or self._has_new_members()))
         self.sender.post(self._end(work, end))
         if self._is_extra:
@@ -104,7 +105,7 @@ class ThreadExecutor(Executor):
 
     def _has_new_members(self) -> bool:
         """A stopped attempt may also have been using a subprocess that another attempt has started."""
-        members = subprocesses.members()
+        members = subprocesses.members(os.getpgrp())
         return members is None or not members.keys() <= self._initial_members
 
     def _run_queue(self, variables: Variables) -> None:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import enum
+import functools
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextvars import ContextVar
 from typing import Any
 
 from .._context import Context
 from . import subprocesses
+from .children import Children
 
 # Finished jobs are purged when this many have accumulated.
 _PURGE_JOBS_MIN = 64
@@ -21,58 +23,78 @@ class Hold(enum.IntEnum):
 
     NEVER = 0
     IF_FAILED = 1
-    """Background work, which must not overlap with a retry, but which continues after a success."""
+    """A service, which continues after a success."""
     BRIEFLY = 2
-    """Work that should finish, but that may be permanent. After a bounded wait, it is background work."""
-    ALWAYS = 3
+    """Work that may be permanent. If it could overlap with another attempt, it has a grace period."""
+    IF_LOCKED = 3
+    """A job. It is awaited like the handler if the attempt holds a lock, and otherwise briefly."""
+    ALWAYS = 4
 
 
 class Work:
-    """An attempt in a handler process, with its unfinished jobs and threads."""
+    """An attempt in a handler process, with its unfinished jobs, threads and subprocesses."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, children: Children, initial_members: Collection[int]) -> None:
         self.context = context
         self.key = (context.id, context.attempt)
+        self.is_lock_known = "isolate" in context._start
+        """False for nodes before 0.4, which send neither `isolate` nor `locked`."""
+        self.is_locked: bool = context._start.get("locked", not self.is_lock_known)
         self.has_spawned = self.is_lingering = self.has_ended = False
+        self._children = children
+        self._initial_members = initial_members
         self._probes: dict[Callable[[], object], tuple[Hold, str]] = {}
+        self._pids: dict[Callable[[], object], int] = {}
         self._purge_at = _PURGE_JOBS_MIN
 
-    @property
-    def is_locked(self) -> bool:
-        # Nodes before 0.4 send neither field.
-        return bool(self.context._start.get("locked", "isolate" not in self.context._start))
-
-    def add_job(self, is_running: Callable[[], object]) -> None:
-        self.add(is_running, Hold.ALWAYS if self.is_locked else Hold.BRIEFLY)
-
-    def add(self, is_running: Callable[[], object], hold: Hold, name: str = "a job") -> None:
+    def add(self, is_running: Callable[[], object], hold: Hold, name: str = "a job of an executor") -> None:
+        if threading.current_thread() in service_threads:
+            hold = Hold.IF_FAILED
         self._probes[is_running] = (hold, name)
         if len(self._probes) >= self._purge_at:
             self.hold()
             self._purge_at = max(2 * len(self._probes), _PURGE_JOBS_MIN)
 
+    def add_subprocess(self, pid: int, hold: Hold) -> None:
+        self._children.add(pid)
+        is_running = functools.partial(subprocesses.is_running, pid, self._children)
+        self._pids[is_running] = pid
+        self.add(is_running, hold, f"the subprocess {pid}")
+
+    def subprocesses(self) -> list[int]:
+        """Returns the subprocesses that are not known to have exited."""
+        return list(self._pids.copy().values())
+
     def hold(self) -> Hold:
-        """Returns the strongest hold of the unfinished work in this process."""
+        """Returns the strongest hold of the unfinished work, apart from orphaned processes."""
         return self._strongest()[0] if self._probes else Hold.NEVER
 
-    def leftover(self) -> str:
-        """Returns the name of any work that may still be running, or an empty string."""
-        if name := self._strongest()[1]:
+    def leftover(self, weakest: Hold = Hold.IF_FAILED) -> str:
+        """Returns the name of running work whose hold is at least `weakest`, or an empty string."""
+        hold, name = self._strongest()
+        if hold >= weakest:
             return name
-        return "a subprocess" if self.has_spawned and subprocesses.may_belong_to(self.key) else ""
+        has_orphan = (
+            weakest <= Hold.BRIEFLY and self.has_spawned and subprocesses.has_orphan(self._initial_members)
+        )
+        return "a subprocess" if has_orphan else ""
 
     def _strongest(self) -> tuple[Hold, str]:
         """Returns the strongest hold, and the name of its work."""
         for is_running in self._probes.copy():
             if not is_running():
                 self._probes.pop(is_running, None)
+                self._pids.pop(is_running, None)
         return max(self._probes.copy().values(), default=(Hold.NEVER, ""))
 
 
 owner: ContextVar[Work | None] = ContextVar("taskd_worker.work", default=None)
 
-# The attempt that has started each thread, except for services. Threads inherit no context variables.
+# The attempt that has started each observed thread. Threads inherit no context variables.
 thread_owners: weakref.WeakKeyDictionary[threading.Thread, Work | None] = weakref.WeakKeyDictionary()
+
+# Whatever one of these threads starts is a part of its service.
+service_threads: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
 
 def current() -> Work | None:
