@@ -52,6 +52,7 @@ def test_the_worker_looks_up_a_lock_that_its_node_does_not_report(site: Site) ->
         pid = leftovers.leave_work.submit("job").result(60)
         assert leftovers.leave_work.using(lock="old").submit("thread").result(60) == pid
         assert stat(pid)[0] == "Z"
+        assert stat(leftovers.leave_work.using(unique="old").submit("thread").result(60))[0] == "Z"
 
 
 @both_pools

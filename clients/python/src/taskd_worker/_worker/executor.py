@@ -125,7 +125,7 @@ class Executor(ABC):
         context = work.context
         self._send("returned", work.key, channel.encode_end(end))
         if not work.is_lock_known and not context.cancelled and work.leftover():
-            work.is_locked = self._look_up_lock(context.id)
+            work.is_locked = self._may_hold_lock(context)
         # As for the handler itself, the supervisor enforces the timeouts.
         jobs = Hold.IF_LOCKED if work.is_locked else Hold.ALWAYS
         if not self._wait_while(lambda: work.leftover(jobs), _GRACE_SECONDS):
@@ -138,14 +138,17 @@ class Executor(ABC):
             work.is_lingering = True
             self._send("lingering", work.key, work.leftover(weakest) or "work")
 
-    def _look_up_lock(self, task: str) -> bool:
-        """Returns false if a node confirms that the task has no lock and no concurrency limit."""
-        request = Request("GET", f"/v1/tasks/{task}", deadline=time.monotonic() + _LOOKUP_SECONDS)
+    def _may_hold_lock(self, context: Context) -> bool:
+        """Returns false if a node confirms that no other task waits for this one."""
+        # A schedule, a job and a unique key can imply a lock.
+        if context.origin or context.step:
+            return True
+        request = Request("GET", f"/v1/tasks/{context.id}", deadline=time.monotonic() + _LOOKUP_SECONDS)
         try:
             rules = self._app._client.request(request)["spec"].get("rules") or {}
         except (RequestError, KeyError):
             return True
-        return bool(rules.get("limits"))
+        return bool(rules.get("limits")) or rules.get("keys") is not None
 
     def _wait_while(self, condition: Callable[[], object], seconds: float = math.inf) -> bool:
         """Returns false if the condition is still true after `seconds`."""
