@@ -7,7 +7,7 @@ use proto::AttemptId;
 use proto::job::{Job, JobName};
 use proto::schedule::{Overlap, ScheduleName};
 use proto::task::Limit;
-use task_store::{Task, TaskEvent};
+use task_store::{Task, TaskEvent, unique_key};
 
 use super::Engine;
 use super::unique::unique_lock_key;
@@ -26,6 +26,15 @@ impl Engine {
         let key = schedule_lock_key(task)?;
         let held = self.waiting.holders(&key).next().is_some();
         held.then_some(Limit { key, max: 1 })
+    }
+
+    /// Returns true if other tasks wait for a lock or limit of this task or of its run, whether declared or implicit.
+    pub(super) fn is_locked(&self, task: &Task) -> bool {
+        let schedule = self.origin_of(task).and_then(|origin| self.db.schedule(&origin.schedule));
+        !task.spec.rules().limits.is_empty()
+            || unique_key(&task.spec).is_some()
+            || schedule.is_some_and(|schedule| schedule.spec.overlap != Overlap::Allow)
+            || self.db.run_of(task).is_some_and(|run| self.run_limits(run).iter().any(|it| it.max < u32::MAX))
     }
 
     /// Returns the first lock or limit that is used up; none if all have room.

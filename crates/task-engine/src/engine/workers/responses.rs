@@ -152,7 +152,7 @@ impl Engine {
             run_timeout_ms: task.spec.run_timeout_ms,
             progress_timeout_ms: task.spec.rules().progress_timeout_ms,
             isolate: Some(task.isolated || task.spec.on_lost == LostPolicy::Fail),
-            locked: !task.spec.rules().limits.is_empty(),
+            locked: self.is_locked(task),
             failure: failed.and_then(|_| inputs.pop()).map(Box::new),
             inputs,
             stop_grace_ms: task.spec.rules().stop_grace_ms,
