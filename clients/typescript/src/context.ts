@@ -67,11 +67,18 @@ export interface Context {
  *
  * @internal
  */
-export const currentAttempt = new AsyncLocalStorage<{
-  start: Start;
-  traceparent: string | undefined;
-  context(): Context;
-}>();
+export const currentAttempt = new AsyncLocalStorage<
+  { start: Start; traceparent: string | undefined; context(): Context } | undefined
+>();
+
+/**
+ * Runs work that no attempt has to wait for, such as a request that several attempts share.
+ *
+ * @internal
+ */
+export function detached<T>(callback: () => T): T {
+  return currentAttempt.run(undefined, callback);
+}
 
 /**
  * Returns the context of the running attempt.

@@ -116,7 +116,7 @@ export function describeError(error: unknown): RemoteError {
     for (
       let cause: unknown = error;
       types.isNativeError(cause) || cause instanceof Error;
-      cause = cause.cause
+      cause = cause.cause ?? firstMember(cause)
     ) {
       const stack = String(cause.stack ?? cause);
       const message = String(cause.message);
@@ -124,8 +124,14 @@ export function describeError(error: unknown): RemoteError {
       if (stacks.push(stack.replace(message, () => clip(message, 512))) === 5) break;
     }
     const traceback = clip(stacks.join("\nCaused by: "), 4096);
-    return { type: clip(String(type), 128), message: clip(String(error.message), 512), traceback };
+    // Node.js reports a failed connection to a host with several addresses as an `AggregateError` without a message.
+    const message = error.message === "" ? messageOf(firstMember(error) ?? "") : String(error.message);
+    return { type: clip(String(type), 128), message: clip(message, 512), traceback };
   } catch {
     return { message: "the handler threw a value that cannot be converted to text" };
   }
+}
+
+function firstMember(error: Error): unknown {
+  return error instanceof AggregateError ? (error.errors as unknown[])[0] : undefined;
 }

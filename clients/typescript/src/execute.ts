@@ -1,7 +1,7 @@
 // Runs one attempt. Handler processes and the test mode share this code.
 
 import { type Codec, encodeResult } from "./codec.js";
-import { type Context, currentAttempt } from "./context.js";
+import { type Context, currentAttempt, detached } from "./context.js";
 import { type Definition, isRetryable } from "./definition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
 import { clip, encode, type Json } from "./json.js";
@@ -59,7 +59,8 @@ export function execute(
       const permanent = hasReturned || error instanceof Fail || !(isRetry || isRetryable(definition, error));
       const isExpected = (isRetry || retryOn) && !permanent && start.retries_left > 0;
       // The supervisor reports timeouts, because the handler may never settle.
-      if (!isExpected && !(controls.isAborted ?? controls.signal.aborted)) captureError(error);
+      if (!isExpected && !(controls.isAborted ?? controls.signal.aborted))
+        detached(() => captureError(error));
       return { ...failed, permanent, retry_after_ms: isRetry ? error.afterMs : undefined };
     }
   };

@@ -8,8 +8,11 @@ import type { End } from "../dist/protocol.js";
 import { Pool } from "../dist/worker/pool.js";
 import { pathOf, temporaryDirectory, until } from "./support.js";
 
-/** Starts a pool whose attempts have no `isolate` field, like those from a 0.3 node. */
-async function startPool(t: TestContext, exclusive = "") {
+/** By default, attempts have no `isolate` field, like those from a 0.3 node. */
+async function startPool(
+  t: TestContext,
+  { exclusive = "", isolate }: { exclusive?: string; isolate?: false } = {},
+) {
   const directory = temporaryDirectory();
   process.chdir(directory);
   process.env.FAULTS_EXCLUSIVE = exclusive;
@@ -31,13 +34,16 @@ async function startPool(t: TestContext, exclusive = "") {
   function run(task: string, ...args: string[]): void {
     ends.delete(task);
     const payload = JSON.stringify({ args });
-    pool.run(`${task}.1`, {
-      attempt: { task, number: 1 },
+    const attempt = { task, number: 1 };
+    const isAccepted = pool.run(`${task}.1`, {
+      attempt,
       kind: `faults.${task}`,
       payload,
       token: "",
       retries_left: 1,
+      isolate,
     });
+    if (!isAccepted) ends.set(task, { attempt, outcome: "declined" });
   }
   /** Repeats a declined attempt, as the leader does. */
   function complete(task: string): Promise<End> {
@@ -47,7 +53,7 @@ async function startPool(t: TestContext, exclusive = "") {
       return ends.get(task);
     });
   }
-  return { ends, run, complete };
+  return { pool, ends, run, complete };
 }
 
 function shortenLongTimers(t: TestContext): void {
@@ -58,7 +64,7 @@ function shortenLongTimers(t: TestContext): void {
 }
 
 it("eventually moves the neighbor of an attempt with leftovers", async (t) => {
-  const { ends, run } = await startPool(t);
+  const { ends, run } = await startPool(t, { isolate: false });
   shortenLongTimers(t);
   run("hold", "never");
   run("abandon", "subprocess", "throw");
@@ -66,23 +72,45 @@ it("eventually moves the neighbor of an attempt with leftovers", async (t) => {
   assert.deepEqual([ends.get("hold")?.outcome, ends.get("hold")?.isolate], ["released", true]);
 });
 
-it("frees the neighbor of an endless loop under a 0.3 node", async (t) => {
+for (const [finish, expected] of Object.entries({
+  return: "succeeded",
+  throw: "failed",
+  stop: "cancelled",
+})) {
+  it(`never kills a neighbor for leftovers under a 0.3 node (${finish})`, async (t) => {
+    const { pool, ends, run, complete } = await startPool(t);
+    const { result: first } = await complete("pid");
+    shortenLongTimers(t);
+    run("hold", "gate");
+    run("abandon", "endless", finish);
+    await until("the leftovers", () => existsSync("abandoned"));
+    if (finish === "stop") pool.stop("abandon.1", "cancelled");
+    // The shortened deadline expires while the successor of the process starts.
+    await until("the successor", async () => (await complete("pid")).result !== first);
+    assert.ok(!ends.has("abandon"));
+    writeFileSync("gate", "");
+    const { outcome } = await until("the end", () => ends.get("abandon"));
+    assert.deepEqual([outcome, ends.get("hold")?.outcome], [expected, "succeeded"]);
+  });
+}
+
+it("never kills the neighbor of a blocking task under a 0.3 node", async (t) => {
   t.mock.timers.enable({ apis: ["setInterval"] });
   const { ends, run } = await startPool(t);
-  run("hold", "never");
-  run("block", "never");
+  run("hold", "gate");
+  run("block", "gate");
   await until("the loop", () => existsSync("blocking"));
   let seconds = 0;
-  const { outcome, isolate } = await until("the kill", () => {
-    seconds += 10;
+  await until("10 simulated minutes", () => {
     t.mock.timers.tick(10_000);
-    return ends.get("hold");
+    return (seconds += 10) > 600;
   });
-  assert.deepEqual([outcome, isolate, seconds > 300], ["released", true, true]);
+  writeFileSync("gate", "");
+  assert.equal((await until("the end", () => ends.get("hold"))).outcome, "succeeded");
 });
 
 it("takes turns if a second copy of the app never finishes loading", async (t) => {
-  const { complete } = await startPool(t, "semaphore");
+  const { complete } = await startPool(t, { exclusive: "semaphore" });
   shortenLongTimers(t);
   assert.equal((await complete("litter")).outcome, "succeeded");
 });

@@ -1,5 +1,6 @@
 // An app whose handlers crash, hang and leak. Tests control them through files in the worker's directory.
 
+import { AsyncResource } from "node:async_hooks";
 import { execFileSync, spawn } from "node:child_process";
 import { pbkdf2, randomBytes } from "node:crypto";
 import { once } from "node:events";
@@ -98,6 +99,29 @@ export const litter = app.task("litter", { onLost: "fail" }, () => {
   return process.pid;
 });
 
+async function finishBriefly(how: string): Promise<void> {
+  for (let step = 0; step < 5; step++) await sleep(100);
+  writeFileSync(`${how}-finished`, "");
+}
+
+/** Wins a race against promises that will never settle. */
+async function winRace(): Promise<void> {
+  let timer: NodeJS.Timeout | undefined;
+  const timeout = new Promise((resolve) => (timer = setTimeout(resolve, 600_000)));
+  await Promise.race([sleep(1), timeout, once(context().signal, "abort")]);
+  clearTimeout(timer);
+}
+
+const startup = new AsyncResource("startup");
+
+/** Starts to wait for a task, and leaves the request to a caller outside the attempt. */
+async function shareRequest(): Promise<void> {
+  const { id } = await pid.using({ delay: "1h" }).submit();
+  const timedOut = app.handle(id).result({ timeout: 50 });
+  startup.runInAsyncScope(() => void app.handle(id).result());
+  await timedOut.catch(() => undefined);
+}
+
 /** Settles without waiting for the work that it has started. */
 export const abandon = app.task("abandon", async (how: string, finish: string = "stop") => {
   // The retry reports whether the process of the first attempt is still running.
@@ -110,7 +134,16 @@ export const abandon = app.task("abandon", async (how: string, finish: string = 
     await once(spawn("true"), "exit");
     await app.handle(context().id).status();
   }
-  if (how === "brief") spawn("sh", ["-c", "sleep 0.5; touch finished"]);
+  if (how === "brief") spawn("sh", ["-c", "sleep 0.5; touch brief-finished"]);
+  if (how === "branch" || how === "endless") {
+    const branch = how === "branch" ? finishBriefly(how) : opened("never");
+    await Promise.all([Promise.reject(new Error("failed")), branch]).catch(() => undefined);
+  }
+  if (how === "loser") await Promise.race([finishBriefly(how), sleep(1)]);
+  if (how === "detached") void finishBriefly(how);
+  if (how === "winner") await winRace();
+  if (how === "shared") await shareRequest();
+  if (how === "loop") void opened("never");
   if (how === "subprocess") spawn("sleep", ["600"]);
   if (how === "orphan") execFileSync("sh", ["-c", "sleep 600 &"], { stdio: "ignore" });
   if (how === "thread") new Worker("setInterval(() => {}, 1000)", { eval: true, execArgv: [] });
@@ -126,11 +159,29 @@ export const abandon = app.task("abandon", async (how: string, finish: string = 
     execFileSync("mkfifo", ["fifo"]);
     void readFile("fifo");
   }
+  writeFileSync("abandoned", "");
   console.log(`abandoning ${how} ${process.pid}`);
   if (finish === "throw") throw new Error("abandoned");
   if (finish === "stop") await once(context().signal, "abort");
   return null;
 });
+
+/** Passes a query builder, which runs for each call of `then`, and an invalid argument to combinators. */
+export const combine = app.task("combine", async () => {
+  let calls = 0;
+  const query = { then: (resolve: (value: number) => void) => resolve(++calls) };
+  const invalid = Promise.all(7 as never).catch((error: Error) => error.name);
+  return [await Promise.all(new Set<unknown>([query, 0])), await Promise.race([query]), await invalid, calls];
+});
+
+/** Creates many promises without returning to the event loop. */
+export const iterate = app.task("iterate", { lock: "iterate" }, async (count: number) => {
+  for (let index = 0; index < count; index++) await Promise.resolve(new Array<number>(1000).fill(index));
+  return context().attempt;
+});
+
+if (process.env.FAULTS_FORBID)
+  app.schedule("exclusive", "0 3 1 1 *", abandon.step("endless", "return"), { overlap: "forbid" });
 
 const leaked: Buffer[] = [];
 export const leak = app.task("leak", () => {

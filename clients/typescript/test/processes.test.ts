@@ -13,10 +13,12 @@ import {
   app,
   block,
   blockLater,
+  combine,
   crash,
   doomed,
   hesitate,
   hold,
+  iterate,
   leak,
   litter,
   mail,
@@ -139,9 +141,20 @@ describe("handler processes", { timeout: 500_000 }, () => {
   });
 
   for (const [finish, lock, kept, replaced] of [
-    ["throw", undefined, ["nothing", "brief"], ["queued", "response", "memory", "addon", "file", "orphan"]],
-    ["return", "account", ["nothing", "brief", "response"], ["pool", "message", "thread", "subprocess"]],
-    ["return", undefined, ["pool", "subprocess"], []],
+    [
+      "throw",
+      undefined,
+      ["nothing", "brief", "branch", "loser", "winner"],
+      ["queued", "response", "memory", "addon", "file", "orphan", "endless"],
+    ],
+    ["throw", "account", ["nothing", "detached", "winner", "shared"], ["loop"]],
+    [
+      "return",
+      "account",
+      ["nothing", "branch", "response", "message", "memory", "thread", "subprocess", "loop"],
+      ["pool", "endless"],
+    ],
+    ["return", undefined, ["pool", "subprocess", "endless"], []],
   ] as [string, string | undefined, string[], string[]][]) {
     it(`waits for leftovers only if they could overlap (${finish}, ${lock ? "lock" : "no lock"})`, async () => {
       if (replaced.includes("addon"))
@@ -161,17 +174,37 @@ describe("handler processes", { timeout: 500_000 }, () => {
         assert.equal(await handle.result(WAIT), finish === "throw" ? kept.includes(how) : null, how);
         const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
         assert.equal(existsSync(`/proc/${owner}`), kept.includes(how), how);
-        if (how === "brief") assert.ok(existsSync(join(directory, "finished")));
+        if (["brief", "branch", "loser", "detached"].includes(how))
+          assert.ok(existsSync(join(directory, `${how}-finished`)), how);
         if (replaced.includes(how)) await worker.printed(new RegExp(`shut down ${owner}`));
       }
     });
   }
 
+  it("treats a unique key and a schedule that forbids overlaps as locks", async () => {
+    start([], { FAULTS_FORBID: "1" });
+    await (await abandon.using({ unique: "key", stopGrace: 100 }).submit("endless", "return")).result(WAIT);
+    await until("the schedule", async () => (await taskd("schedule", "list")).includes("faults-exclusive"));
+    await taskd("schedule", "trigger", "faults-exclusive");
+    await worker.printed(/(replacing handler process[^]*){2}/);
+    await taskd("schedule", "remove", "faults-exclusive");
+  });
+
+  it("preserves the behavior of the promise combinators", async () => {
+    start();
+    assert.deepEqual(await (await combine.submit()).result(WAIT), [[1, 0], 2, "TypeError", 2]);
+  });
+
+  it("does not retain the settled promises of a locked task", async () => {
+    start([], { NODE_OPTIONS: "--max-old-space-size=100" });
+    assert.equal(await (await iterate.submit(50_000)).result(WAIT), 1);
+  });
+
   it("lets the neighbor of an attempt with leftovers finish", async () => {
     start();
     const neighbor = await hold.submit("a");
     await worker.printed(/holding a/);
-    const held = await abandon.using({ lock: "account", stopGrace: 100 }).submit("subprocess", "return");
+    const held = await abandon.using({ lock: "account", stopGrace: 100 }).submit("endless", "return");
     const owner = Number((await worker.printed(/replacing handler process (\d+)/))[1]);
     assert.notEqual(await currentPid(), owner);
     assert.equal((await held.status()).state, "running");
@@ -180,9 +213,9 @@ describe("handler processes", { timeout: 500_000 }, () => {
     assert.equal((await neighbor.result(WAIT)).pid, owner);
   });
 
-  it("ends a stopped attempt only after its work in preloaded threads and in libuv's pool", async () => {
+  it("ends a stopped attempt only after its work in promises, preloaded threads and libuv's pool", async () => {
     start(["--import", pathOf("preload.js")]);
-    for (const how of ["nothing", "pool", "port", "file", "crypto"]) {
+    for (const how of ["nothing", "endless", "pool", "port", "file", "crypto"]) {
       const handle = await abandon.using({ stopGrace: how === "nothing" ? "50s" : 300 }).submit(how);
       const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
       await handle.cancel();

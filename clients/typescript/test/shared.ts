@@ -78,6 +78,11 @@ export function itRunsTasks(): void {
         },
       ],
       ["permanently", 1, { type: "Fail", message: "no such card", state: "failed" }],
+      [
+        "aggregate",
+        2,
+        { type: "AggregateError", message: "refused", traceback: /Caused by: Error: refused/ },
+      ],
       ["result", 1, { type: "RangeError", message: /^result exceeds/ }],
       ["surrogate", 2, { message: /^\ufffd😀+$/u, traceback: /at decline/ }],
     ];

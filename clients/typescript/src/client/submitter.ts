@@ -1,6 +1,7 @@
 // Sends tasks in batches. Every task has its ID before it is sent, so repeating a request never duplicates it.
 
 import { checkMembers } from "../backend.js";
+import { detached } from "../context.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Submission } from "../protocol.js";
 import { type Connection, isTransient } from "./connection.js";
@@ -49,7 +50,7 @@ export class Submitter {
   one(task: Submission): Promise<Answer> {
     return new Promise((resolve) => {
       if (this.#queue.push({ task, queuedAt: performance.now(), resolve }) === 1)
-        queueMicrotask(() => this.#flush());
+        queueMicrotask(() => detached(() => this.#flush()));
     });
   }
 

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { unknownTask } from "../backend.js";
+import { detached } from "../context.js";
 import type { TaskResult } from "../protocol.js";
 import type { Connection } from "./connection.js";
 
@@ -100,7 +101,7 @@ export class Waiter {
       }
       const poll = { ids, started: performance.now(), controller: new AbortController() };
       this.#polls.add(poll);
-      void this.#poll(poll);
+      void detached(() => this.#poll(poll));
     }
   }
 

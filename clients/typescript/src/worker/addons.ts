@@ -1,7 +1,7 @@
 // Finds the threads that native addons start. Only Linux lists them.
 
 import { subscribe } from "node:diagnostics_channel";
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { createRequire } from "node:module";
 import type { Worker } from "node:worker_threads";
 
@@ -37,10 +37,9 @@ export class Addons {
   /** `older` is the snapshot from the start of the attempt. */
   mayRun(work: Work, finish: Finish, hasCalls: boolean, older = this.#initial): boolean {
     // On first use, addons register permanent callbacks and start pools, which a successful attempt may leave behind.
-    const isStrict = finish !== "returned";
-    if (hasCalls && (isStrict || !this.#loaders.has(work))) return true;
+    if (finish === "returned") return hasCalls && !this.#loaders.has(work);
     const isNew = (id: string): boolean => !older.includes(id) && !this.#workerThreads.has(id);
-    return this.snapshot()?.some((id) => isNew(id) && (isStrict || isRunning(id))) ?? false;
+    return hasCalls || (this.snapshot()?.some(isNew) ?? false);
   }
 }
 
@@ -49,14 +48,5 @@ function listThreads(): string[] {
     return process.platform === "linux" ? readdirSync("/proc/self/task") : [];
   } catch {
     return [];
-  }
-}
-
-function isRunning(thread: string): boolean {
-  try {
-    return /\) [RD] [^)]*$/.test(readFileSync(`/proc/self/task/${thread}/stat`, "latin1"));
-  } catch {
-    // The thread has exited.
-    return false;
   }
 }

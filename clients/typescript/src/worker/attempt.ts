@@ -13,6 +13,8 @@ export interface Attempt {
   stop?: StopReason;
   /** Set if the event loop was blocked when a time limit expired. `stack` is missing while native code blocks it. */
   blocked?: { by: "itself" | "other" | "unknown"; stack?: string };
+  /** True while only the work that the handler left behind in its process is running. */
+  hasLeftovers?: boolean;
   /** The final outcome of an attempt that only waits for the work that its handler left behind. */
   held?: Outcome;
   /** True if a held attempt waits for the termination of its process. */
@@ -34,7 +36,14 @@ export function isFailure({ outcome, snoozed }: Outcome): boolean {
 /** Returns true if work that a handler left behind could overlap with a retry, or with the next holder of a lock. */
 export function mayOverlap(start: Start, { outcome, permanent, snoozed }: Outcome): boolean {
   const isFinalFailure = outcome === "failed" && !snoozed && (permanent || start.retries_left === 0);
-  return outcome === "succeeded" || isFinalFailure ? start.locked === true : outcome !== "declined";
+  // A 0.3 node reports neither field, so any of its tasks may hold a lock.
+  const mayBeLocked = start.locked ?? start.isolate === undefined;
+  return outcome === "succeeded" || isFinalFailure ? mayBeLocked : outcome !== "declined";
+}
+
+/** Returns true if a kill cannot interrupt a task that must not be repeated. A 0.3 node does not reveal which tasks those are. */
+export function survivesKill({ start, hasLeftovers, held }: Attempt): boolean {
+  return start.isolate === false || hasLeftovers === true || held !== undefined;
 }
 
 /** `natural` is the outcome of the handler, or the one that follows from the death of its process. */

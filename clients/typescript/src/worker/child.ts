@@ -18,6 +18,7 @@ import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
 import { LoadError, loadApp } from "./load.js";
 import { type Command, type Event, FD, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
+import { collectPromises, promisesOf, releasePromises, trackCombinators, trackPromises } from "./promises.js";
 import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
 import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
 import { killGroup } from "./system.js";
@@ -27,7 +28,9 @@ import { currentWork, type Finish, followContext, type Work } from "./work.js";
 
 /** An unchanged progress report is repeated at most this often, so that a handler can report from a tight loop. */
 const REPEAT_PROGRESS_MS = 20;
-const THREAD_CHECK_MS = 5;
+const LEFTOVER_CHECK_MS = 5;
+/** The time after which pending promises first cause a garbage collection. It doubles with each one. */
+const COLLECT_FIRST_MS = 50;
 /** The time that the timers and requests of an isolated attempt have to finish before its process exits. */
 const LINGER_MS = 1000;
 
@@ -46,6 +49,8 @@ let checksMemory = false;
 let lingers = false;
 
 const attempts = new Map<string, Attempt>();
+/** Keeps the controller of a settled handler alive for as long as its signal. */
+const controllers = new WeakMap<AbortSignal, AbortController>();
 
 /** Ends that are written together with the start of the next attempt, which halves the system calls of quick handlers. */
 let heldEnds = "";
@@ -62,6 +67,8 @@ class Attempt implements Controls {
   #scope: AsyncResource | undefined;
   /** Created on first use, because it costs more than a quick handler does. */
   #controller: AbortController | undefined;
+  /** Replaces `#controller` once the handler has settled, so that a promise that only awaits the signal can be collected. */
+  #weakController: WeakRef<AbortController> | undefined;
   #progress: Report | undefined;
   #progressAt = 0;
 
@@ -69,11 +76,12 @@ class Attempt implements Controls {
     this.#olderThreads = olderThreads;
     this.key = attemptKey(start.attempt);
     this.start = start;
+    trackPromises(start);
   }
 
   get signal(): AbortSignal {
     this.#scope ??= new AsyncResource(OWN_RESOURCE);
-    return (this.#controller ??= new AbortController()).signal;
+    return this.#useController().signal;
   }
 
   get isAborted(): boolean {
@@ -82,10 +90,14 @@ class Attempt implements Controls {
 
   abort(reason: StopReason): void {
     emit({ type: "aborted", key: this.key });
-    const controller = (this.#controller ??= new AbortController());
+    const controller = this.#useController();
     const abort = (): void => controller.abort(new DOMException(...ABORT_REASONS[reason]));
     if (this.#scope) this.#scope.runInAsyncScope(abort);
     else abort();
+  }
+
+  #useController(): AbortController {
+    return (this.#controller ??= this.#weakController?.deref() ?? new AbortController());
   }
 
   report(report: Report): void {
@@ -105,44 +117,64 @@ class Attempt implements Controls {
     const { start, isAborted } = this;
     if (!isAborted && !mayOverlap(start, outcome)) return this.end(outcome);
     const finish = isAborted ? "stopped" : outcome.outcome === "succeeded" ? "returned" : "threw";
-    if (requestsOf(start)?.spawnedAt === undefined && !this.#usesThreads(finish)) return this.end(outcome);
+    if (this.#spawnedAt(finish) === undefined && !this.#mayRun(finish)) return this.end(outcome);
     emit({ type: "held", key: this.key, outcome });
+    if (this.#controller && !isAborted) {
+      controllers.set(this.#controller.signal, this.#controller);
+      this.#weakController = new WeakRef(this.#controller);
+      this.#controller = undefined;
+    }
     void this.#awaitLeftovers(finish).then(() => this.end(outcome));
   }
 
   /** The supervisor terminates the process if this takes too long. */
   async #awaitLeftovers(finish: Finish): Promise<void> {
+    const since = performance.now();
+    let collectMs = COLLECT_FIRST_MS;
     do {
-      while (this.#usesThreads(finish)) await sleep(THREAD_CHECK_MS);
+      while (this.#mayRun(finish)) {
+        promisesOf(this.start)?.weaken();
+        await sleep(LEFTOVER_CHECK_MS);
+        const waitedMs = performance.now() - since;
+        // Inspecting the promises first would keep them alive during the collection.
+        if (waitedMs > collectMs && promisesOf(this.start) && collectPromises()) collectMs = 2 * waitedMs;
+      }
       while (await this.#usesSubprocesses(finish)) await sleep(SUBPROCESS_CHECK_MS);
-    } while (this.#usesThreads(finish));
+    } while (this.#mayRun(finish));
   }
 
-  #usesThreads(finish: Finish): boolean {
+  /** Returns true if code of the attempt may still run in this process. */
+  #mayRun(finish: Finish): boolean {
     const requests = requestsOf(this.start);
+    const promises = promisesOf(this.start);
+    if (requests?.usesLibuv || promises?.mayRun(finish)) return true;
+    // After a success, only a promise distinguishes a job from a permanent helper or a message that needs no response.
+    if (finish === "returned" && (promises?.isEmpty ?? true)) return false;
     return (
-      Boolean(requests?.usesLibuv) ||
       threads.mayRun(this.start, finish, Boolean(requests?.hasJobs)) ||
       addons.mayRun(this.start, finish, Boolean(requests?.of("addon").length), this.#olderThreads)
     );
   }
 
+  /** A successful attempt may leave daemons behind. After a stop, the supervisor waits for the whole process group. */
+  #spawnedAt(finish: Finish): number | undefined {
+    return finish === "threw" ? requestsOf(this.start)?.spawnedAt : undefined;
+  }
+
   async #usesSubprocesses(finish: Finish): Promise<boolean> {
-    const requests = requestsOf(this.start);
-    // After a stop, the supervisor waits for the whole process group.
-    if (requests?.spawnedAt === undefined || finish === "stopped") return false;
+    const spawnedAt = this.#spawnedAt(finish);
+    if (spawnedAt === undefined) return false;
     const list = (): number[] =>
-      requests
-        .of("subprocess")
-        .flatMap((each) => (finish === "threw" || each.hasRef?.() ? (each.pid ?? []) : []));
+      (requestsOf(this.start)?.of("subprocess") ?? []).flatMap(({ pid }) => pid ?? []);
     const children = list();
-    if (await hasSubprocesses(process.pid, requests.spawnedAt, children)) return true;
+    if (await hasSubprocesses(process.pid, spawnedAt, children)) return true;
     // The exit of one command may have started the next during the search.
     return list().some((pid) => !children.includes(pid));
   }
 
   end(outcome: Outcome): void {
     releaseRequests(this.start);
+    releasePromises(this.start);
     lingers = this.start.isolate === true && !this.isAborted;
     attempts.delete(this.key);
     if (memoryBytesMax < Infinity) checkMemory();
@@ -268,6 +300,7 @@ watchdog.on("error", die);
 const threads = new Threads();
 const addons = new Addons();
 trackRequests(activity);
+trackCombinators();
 
 try {
   const runtime = await loadApp(target);

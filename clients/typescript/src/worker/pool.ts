@@ -85,7 +85,9 @@ export class Pool {
   /** Starts the attempt in the least busy process, or queues it for an isolated one. Returns false if no process has room. */
   run(key: string, start: Start): boolean {
     const { concurrency } = this.#options;
-    if (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)) start.isolate ??= true;
+    // A 0.3 node reports neither field.
+    if (start.isolate === undefined && (this.#atMostOnce.has(start.kind) || this.#failures.isSuspect(start)))
+      start.isolate = start.locked = true;
     if (start.isolate) {
       this.#isolation.add(key, start);
       this.#reconcile();

@@ -17,7 +17,7 @@ import type { Description } from "../runtime.js";
 import type { Incident } from "../sentry.js";
 import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
-import { type Attempt, endOf, isTimeout, mayOverlap, outcomeOf } from "./attempt.js";
+import { type Attempt, endOf, isTimeout, mayOverlap, outcomeOf, survivesKill } from "./attempt.js";
 import { log } from "./log.js";
 import {
   type Command,
@@ -35,7 +35,7 @@ const BLOCKED_MS = 250;
 /** The numbers of missed heartbeats after which a process loses its waiting attempts, and its running ones. */
 const MISSED_TO_CLOSE = 5;
 const MISSED_TO_KILL = 30;
-/** The delay of a kill that may interrupt a task that must not be repeated, or one that delays no other task. */
+/** The delay of a kill that may interrupt a task that delays no other task. */
 const UNCERTAIN_KILL_MS = 300_000;
 /** The time that other attempts have to finish while a held attempt waits for the termination of their process. */
 const DRAIN_MS = 300_000;
@@ -204,6 +204,11 @@ export class HandlerProcess {
     attempt.killAt = killAt;
     attempt.timers.kill?.();
     attempt.timers.kill = startTimer(graceMs, () => {
+      if (attempt.hasLeftovers && !isWorkerStopping && !this.#mayEvict) {
+        attempt.killAt = undefined;
+        this.#hold(attempt, { outcome: reason });
+        return this.#drain(attempt);
+      }
       // Logging can block, so it must not precede the kill.
       const message = `the handler process was killed because a task of the kind ${attempt.start.kind} did not stop`;
       this.kill(
@@ -213,7 +218,7 @@ export class HandlerProcess {
       );
       log(
         "warning",
-        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key}, a thread or a subprocess did not stop in time (${attempt.stop})`,
+        `killed handler process ${this.#child.pid}: ${attempt.start.kind} ${key} or work that it started did not stop in time (${attempt.stop})`,
       );
     });
   }
@@ -290,17 +295,21 @@ export class HandlerProcess {
     if (this.#started === 1 || this.#stopping > 0) return;
     const running = [...this.#attempts.values()].filter(({ ticket }) => ticket !== undefined);
     if (running.every(({ ticket }) => ticket === blocker)) return;
-    // Only `false` shows that a task may run again. A 0.3 node omits the field.
-    const isUncertain =
-      running.some(({ start }) => start.isolate !== false) || (blocker === 0 && running.length === 1);
+    if (!this.#mayEvict)
+      return this.#replace("its event loop is blocked; cancel the blocking task to stop it");
+    const isUncertain = blocker === 0 && running.length === 1;
     if (isUncertain && this.#missedHeartbeats * HEARTBEAT_MS <= UNCERTAIN_KILL_MS) return;
     const kind = running.find(({ ticket }) => ticket === blocker)?.start.kind;
     this.#evict(`${kind ? `a task of the kind ${kind}` : "unidentified code"} blocked the event loop`);
   }
 
-  /** Kills the process. Its running tasks are repeated in isolation, without using up a retry. */
+  get #mayEvict(): boolean {
+    return [...this.#attempts.values()].every(survivesKill);
+  }
+
+  /** Kills the process if its running tasks can be repeated. They then run in isolation, without using up a retry. */
   #evict(cause: string): void {
-    if (this.#state !== "ready") return;
+    if (this.#state !== "ready" || !this.#mayEvict) return;
     const message = `the handler process was killed because ${cause}`;
     this.kill({ outcome: "released", isolate: true, error: { message } });
     log("warning", `killed handler process ${this.#child.pid}: ${cause}`);
@@ -377,11 +386,13 @@ export class HandlerProcess {
       return;
     }
     if (event.type === "held") {
+      attempt.hasLeftovers = true;
       // A stopped attempt has its own kill deadline.
       if (!attempt.stop) this.#awaitLeftovers(attempt, event.outcome);
       return;
     }
     if (event.type === "end") {
+      attempt.hasLeftovers = false;
       attempt.timers.probe?.();
       if (attempt.stop && attempt.startedMs !== undefined)
         void this.#endAfterSubprocesses(key, attempt, event.outcome);
@@ -430,17 +441,21 @@ export class HandlerProcess {
     attempt.timers.progress?.();
   }
 
-  /** Gives leftovers the grace period to finish, and then terminates the process after its other attempts. */
+  /** Gives leftovers the grace period to finish. */
   #awaitLeftovers(attempt: Attempt, outcome: Outcome): void {
-    const { start, timers } = attempt;
     this.#hold(attempt, outcome);
-    timers.hold = startTimer(start.stop_grace_ms ?? this.#killGraceMs, () => {
-      const cause = `a task of the kind ${start.kind} left work in a thread or a subprocess`;
-      timers.hold = startTimer(DRAIN_MS, () => this.#evict(cause));
-      attempt.awaitsExit = true;
-      this.#replace(`${cause}; await it, or start permanent helpers in onStartup`);
-      this.#exitIfDrained();
-    });
+    const graceMs = attempt.start.stop_grace_ms ?? this.#killGraceMs;
+    attempt.timers.hold = startTimer(graceMs, () => this.#drain(attempt));
+  }
+
+  /** Terminates the process of a held attempt after its other attempts. */
+  #drain(attempt: Attempt): void {
+    const cause = `a task of the kind ${attempt.start.kind} left a promise, a thread or a subprocess running`;
+    attempt.timers.hold?.();
+    attempt.timers.hold = startTimer(DRAIN_MS, () => this.#evict(cause));
+    attempt.awaitsExit = true;
+    this.#replace(`${cause}; await it, or start permanent helpers in onStartup`);
+    this.#exitIfDrained();
   }
 
   #onlyAwaitsExit(): boolean {

@@ -33,7 +33,6 @@ interface Resource {
   buffer?: unknown;
   /** Missing if a subprocess could not be started. */
   pid?: number;
-  hasRef?(): boolean | undefined;
 }
 
 const byWork = new Map<Work, Requests>();

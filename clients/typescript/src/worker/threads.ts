@@ -57,14 +57,15 @@ export class Threads {
 
   /** `hasJobs` is true if a pool may have queued a job of the attempt, which any of its threads can receive. */
   mayRun(work: Work, finish: Finish, hasJobs: boolean): boolean {
-    if (this.#signalers.has(work)) return true;
+    // A successful attempt may have started or woken a permanent helper.
+    const hasFailed = finish !== "returned";
+    if (hasFailed && this.#signalers.has(work)) return true;
     for (const [target, { creator, sent, responses, users }] of this.#channels) {
       const isThread = target instanceof Worker;
       const keepsAlive = isThread && !this.#unreferenced.has(target);
-      if (creator === work ? keepsAlive || finish !== "returned" : keepsAlive && finish === "stopped")
-        return true;
+      if (creator === work ? hasFailed : keepsAlive && finish === "stopped") return true;
       // A response may only report progress, so it suffices only if the handler was satisfied.
-      if ((users.get(work) ?? 0) > (finish === "returned" ? responses : 0)) return true;
+      if ((users.get(work) ?? 0) > (hasFailed ? 0 : responses)) return true;
       if (hasJobs && sent > responses && (isThread || hasReferencedPort())) return true;
     }
     return finish === "stopped" && hasReferencedPort();
