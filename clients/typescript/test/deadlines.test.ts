@@ -49,8 +49,9 @@ async function startPool(
   function complete(task: string): Promise<End> {
     run(task);
     return until(`the end of ${task}`, () => {
-      if (ends.get(task)?.outcome === "declined") run(task);
-      return ends.get(task);
+      if (ends.get(task)?.outcome !== "declined") return ends.get(task);
+      run(task);
+      return undefined;
     });
   }
   return { pool, ends, run, complete };
@@ -85,8 +86,9 @@ for (const [finish, expected] of Object.entries({
     run("abandon", "endless", finish);
     await until("the leftovers", () => existsSync("abandoned"));
     if (finish === "stop") pool.stop("abandon.1", "cancelled");
-    // The shortened deadline expires while the successor of the process starts.
     await until("the successor", async () => (await complete("pid")).result !== first);
+    // This timer is shortened too, and expires after the deadline for draining the process.
+    await new Promise((resolve) => setTimeout(resolve, 600_000));
     assert.ok(!ends.has("abandon"));
     writeFileSync("gate", "");
     const { outcome } = await until("the end", () => ends.get("abandon"));
