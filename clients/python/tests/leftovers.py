@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
 from types import ModuleType
 
 from hazards import app, note, state, wait_for
@@ -49,6 +50,9 @@ async def leave_work(what: str, gate: str = "never") -> int:
         ThreadPoolExecutor(1).submit(wait_for, gate)
     elif what == "library":
         library.start(daemon=None)
+    elif what == "gather":
+        with suppress(asyncio.TimeoutError):
+            await asyncio.gather(asyncio.sleep(600), asyncio.wait_for(asyncio.sleep(600), 0))
     else:
         await start(what)
     note(context().id, os.getpid())
@@ -95,7 +99,9 @@ async def abandon(what: str) -> None:
 
 async def start(what: str) -> None:
     if what == "coroutine":
-        state["task"] = asyncio.gather(asyncio.sleep(600))
+        state["task"] = asyncio.create_task(asyncio.sleep(600))
+    elif what == "timer":
+        asyncio.get_running_loop().call_later(600, int)
     elif what == "asyncio":
         state["process"] = await asyncio.create_subprocess_exec("sleep", "600", start_new_session=True)
         note(f"{context().id}-subprocess", state["process"].pid)

@@ -1,6 +1,7 @@
 """Work that is still running when its handler has finished."""
 
 import os
+import re
 import signal
 import sys
 from contextlib import suppress
@@ -8,14 +9,20 @@ from typing import Any
 
 import hazards
 import leftovers
+import pytest
 from processes import Worker, environment, until
 from sites import Site, both_pools, failure, stat, wait_for_exit
 from taskd_worker import Handle
 
 KINDS = ["library", "coroutine", "asyncio", "orphan", "session", "fork", "spawn"]
 
+SHORT_LIMIT = """
+from leftovers import app, executor
+
+executor._BOUNDED_SECONDS = 0.1
+"""
+
 OLD_NODE = """
-from leftovers import app
 from taskd_worker._worker.executor import Executor
 
 accept = Executor._accept
@@ -47,7 +54,7 @@ def test_a_timeout_that_crosses_a_success_stops_its_leftovers(site: Site) -> Non
 
 
 def test_the_worker_looks_up_a_lock_that_its_node_does_not_report(site: Site) -> None:
-    (site.directory / "old_node.py").write_text(OLD_NODE)
+    (site.directory / "old_node.py").write_text(SHORT_LIMIT + OLD_NODE)
     with site.worker("process", 1, module="old_node"):
         pid = leftovers.leave_work.submit("job").result(60)
         assert leftovers.leave_work.using(lock="old").submit("thread").result(60) == pid
@@ -56,20 +63,69 @@ def test_the_worker_looks_up_a_lock_that_its_node_does_not_report(site: Site) ->
 
 
 @both_pools
-def test_a_locked_success_ends_with_its_leftovers(site: Site, pool: str) -> None:
-    with site.worker(pool, 1, "--kill-grace", "60s", module="leftovers"):
-        for what in ("thread", "library", "coroutine", "orphan", "session"):
-            handle = leftovers.leave_work.using(lock="success").submit(what)
-            assert stat(handle.result(60))[0] == "Z", what
-            wait_for_exit(*subprocesses(site, handle))
+def test_a_locked_success_detaches_subprocesses_and_coroutines(site: Site, pool: str) -> None:
+    started: list[int] = []
+    try:
+        with site.worker(pool, 1, module="leftovers"):
+            pid = hazards.pid.submit().result(60)
+            for what in ("coroutine", "timer", "orphan", "asyncio", "session"):
+                handle = leftovers.leave_work.using(lock="detach").submit(what)
+                assert handle.result(60) == pid, what
+                started += subprocesses(site, handle)
+            assert [stat(each)[0] != "Z" for each in (pid, *started)] == [True] * 4
+    finally:
+        for each in started:
+            with suppress(ProcessLookupError):
+                os.kill(each, signal.SIGKILL)
+
+
+@both_pools
+def test_a_locked_success_waits_for_its_thread_beyond_the_grace_period(site: Site, pool: str) -> None:
+    with site.worker(pool, 1, module="leftovers"):
+        handle = leftovers.leave_work.using(lock="thread", stop_grace="1ms").submit("thread", "finish")
+        until(lambda: "waiting for the thread" in (handle.status().message or ""), "the message")
+        site.open("finish")
+        assert handle.result(60) == hazards.pid.submit().result(60)
+        assert site.notes("finished") == ["1"]
+
+
+@both_pools
+def test_permanent_work_of_a_locked_success_ends_with_its_process(site: Site, pool: str) -> None:
+    (site.directory / "short_limit.py").write_text(SHORT_LIMIT)
+    with site.worker(pool, 1, "--kill-grace", "60s", module="short_limit") as worker:
+        for what in ("thread", "library", "gather"):
+            assert stat(leftovers.leave_work.using(lock="success").submit(what).result(60))[0] == "Z", what
+        assert re.search(r"left the thread '.*<lambda>.* replacing its process; .*on_startup", worker.log())
+
+
+def test_an_isolated_success_waits_for_its_thread_in_the_process_pool(site: Site) -> None:
+    with site.worker("process", 1, module="leftovers"):
+        handle = leftovers.leave_work.using(on_lost="fail").submit("thread", "finish")
+        until(lambda: "waiting for the thread" in (handle.status().message or ""), "the message")
+        site.open("finish")
+        handle.result(60)
+        assert site.notes("finished") == ["1"]
+
+
+def test_an_isolated_task_replaces_a_process_without_detached_work(site: Site) -> None:
+    with site.worker("process", 2, module="leftovers"):
+        holders = hazards.hold.submit_many([("both",)] * 2)
+        pids = {site.started(handle) for handle in holders}
+        site.open("both")
+        hazards.app.results(holders, timeout=60)
+        pid = leftovers.leave_work.submit("thread").result(60)
+        hazards.pid.using(on_lost="fail").submit().result(60)
+        wait_for_exit(*pids - {pid})
+        assert stat(pid)[0] != "Z"
 
 
 def test_a_locked_success_waits_for_leftovers_without_harming_other_tasks(site: Site) -> None:
-    with site.worker("thread", 8, module="leftovers"):
+    (site.directory / "short_limit.py").write_text(SHORT_LIMIT)
+    with site.worker("thread", 8, module="short_limit"):
         healthy = hazards.hold.submit("go")
         pid = site.started(healthy)
         handle = leftovers.leave_work.using(lock="neighbor").submit("thread", "finish")
-        until(lambda: "the thread" in (handle.status().message or ""), "the message")
+        until(lambda: "is stopped" in (handle.status().message or ""), "the message")
         assert hazards.pid.submit().result(60) != pid
         assert handle.status().state == "running"
         site.open("finish")
@@ -79,11 +135,12 @@ def test_a_locked_success_waits_for_leftovers_without_harming_other_tasks(site: 
 
 
 @both_pools
-def test_an_endless_job_is_reported_and_can_be_cancelled(site: Site, pool: str) -> None:
+@pytest.mark.parametrize(("what", "name"), [("job", "a job"), ("thread", "the thread")])
+def test_an_endless_job_is_reported_and_can_be_cancelled(site: Site, pool: str, what: str, name: str) -> None:
     with site.worker(pool, 1, "--kill-grace", "100ms", module="leftovers") as worker:
-        handle = leftovers.leave_work.using(lock="job").submit("job")
-        until(lambda: "waiting for a job" in (handle.status().message or ""), "the message")
-        until(lambda: "is waiting for a job" in worker.log(), "the warning")
+        handle = leftovers.leave_work.using(lock="job").submit(what)
+        until(lambda: f"waiting for {name}" in (handle.status().message or ""), "the message")
+        until(lambda: f"is waiting for {name}" in worker.log(), "the warning")
         handle.cancel()
         assert failure(handle).state == "cancelled"
         assert stat(site.started(handle))[0] == "Z"

@@ -82,13 +82,13 @@ WAYS = {
     "asgiref": (Hold.IF_LOCKED, lambda _, job: sync_to_async(job)()),
     "futures": (Hold.IF_LOCKED, lambda pools, job: pools.futures.submit(job)),
     "nested": (Hold.IF_LOCKED, lambda pools, job: pools.futures.submit(pools.futures.submit, job).result()),
-    "callback": (Hold.BRIEFLY, lambda pools, job: call_back(pools.futures, job)),
+    "callback": (Hold.BOUNDED, lambda pools, job: call_back(pools.futures, job)),
     "custom": (Hold.IF_LOCKED, lambda pools, job: pools.custom.submit(job)),
     "queue": (Hold.IF_LOCKED, lambda pools, job: pools.custom.jobs.put_nowait((Mock(), job))),
     "apply": (Hold.IF_LOCKED, lambda pools, job: pools.threads.apply_async(job)),
     "map": (Hold.IF_LOCKED, lambda pools, job: pools.threads.map_async(job, [1])),
     "imap": (Hold.IF_LOCKED, lambda pools, job: pools.threads.imap(job, [1])),
-    "thread": (Hold.BRIEFLY, lambda _, job: threading.Thread(target=job).start()),
+    "thread": (Hold.BOUNDED, lambda _, job: threading.Thread(target=job).start()),
     "daemon": (Hold.IF_FAILED, lambda _, job: threading.Thread(target=job, daemon=True).start()),
 }
 

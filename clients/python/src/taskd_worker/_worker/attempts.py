@@ -24,7 +24,9 @@ _SIGNAL_SECONDS = 0.2
 # The time that the neighbors of a lingering attempt have to finish. One of them may be waiting for its task.
 _DRAIN_SECONDS = 300.0
 
-_HINT = "wait for it in the handler, or start permanent work in @app.on_startup"
+_HINT = (
+    "wait for it in the handler, or start permanent work in @app.on_startup, with daemon=True for a thread"
+)
 
 
 class Attempts:

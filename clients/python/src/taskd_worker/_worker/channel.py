@@ -13,7 +13,7 @@
 |                 | `log, key, line`                    | A captured log record                             |
 |                 | `stopping, key, stack`              | The handler has received the request to stop      |
 |                 | `returned, key, end`                | The attempt is waiting for other threads          |
-|                 | `waiting, key, name`                | The attempt has waited for a job for a long time  |
+|                 | `waiting, key, name`                | The attempt has waited for work for a long time   |
 |                 | `complete, key, seconds`            | The result is final, and the wait has this limit  |
 |                 | `lingering, key, name`              | The attempt needs its process to exit             |
 |                 | `tainted, key, pids`                | The attempt may leave code running when it ends   |

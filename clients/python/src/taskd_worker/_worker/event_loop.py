@@ -37,12 +37,18 @@ def _create_task(create: Callable[..., Any], /, coro: Any, **options: Any) -> An
     if work := current():
         frame = getattr(coro, "cr_frame", None)
         if (frame and not is_service(frame.f_globals)) or not is_service(requester()):
-            # A library's own coroutine is a service, such as the heartbeat of a connection.
-            is_own = (frame and is_application(frame.f_globals)) or is_application(requester())
-            hold = Hold.BRIEFLY if is_own else Hold.IF_FAILED
+            # `gather` abandons its other members if one fails, and the handler may catch that error.
+            hold = Hold.BOUNDED if _is_gathering() and is_application(requester()) else Hold.IF_FAILED
             name = f"the coroutine {frame.f_code.co_name}" if frame else "a coroutine"
             work.add(weak_probe(task, lambda task: not task.done()), hold, name)
     return task
+
+
+def _is_gathering() -> bool:
+    frame = sys._getframe(3)
+    while frame.f_back and frame.f_back.f_globals is vars(asyncio.tasks):
+        frame = frame.f_back
+    return frame.f_code.co_name == "gather"
 
 
 def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
@@ -59,5 +65,5 @@ def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> 
             has_fired = True
 
     timer = create(when, fire, **options)
-    work.add(lambda: not has_fired and not timer.cancelled(), Hold.BRIEFLY, "a timer")
+    work.add(lambda: not has_fired and not timer.cancelled(), Hold.IF_FAILED, "a timer")
     return timer

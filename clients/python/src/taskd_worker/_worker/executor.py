@@ -30,9 +30,12 @@ from .channel import Key, Message
 from .children import Children
 from .work import Hold, Work, owner
 
-# The time that work has to finish before it is stopped, unless the task sets `stop_grace`. A longer wait for
-# a job is reported.
+# The time that the work of a failed attempt has to finish, unless the task sets `stop_grace`. Any longer wait
+# is reported.
 _GRACE_SECONDS = 5.0
+
+# The time for which a successful attempt waits for work that may be permanent.
+_BOUNDED_SECONDS = 300.0
 
 _LOOKUP_SECONDS = 2.0
 
@@ -118,7 +121,7 @@ class Executor(ABC):
             # A process that the handler forked has returned from the handler.
             os._exit(0)
         weakest = weakest_awaited(work, end)
-        return work.hold() >= weakest or (work.has_spawned and weakest <= Hold.BRIEFLY)
+        return work.hold() >= weakest or (work.has_spawned and weakest is Hold.IF_FAILED)
 
     def _wait_for_work(self, work: Work, end: End) -> None:
         """Waits until the attempt can end, is stopped, or is lingering, which needs the process to exit."""
@@ -128,15 +131,26 @@ class Executor(ABC):
             work.is_locked = self._may_hold_lock(context)
         # As for the handler itself, the supervisor enforces the timeouts.
         jobs = Hold.IF_LOCKED if work.is_locked else Hold.ALWAYS
-        if not self._wait_while(lambda: work.leftover(jobs), _GRACE_SECONDS):
-            self._send("waiting", work.key, work.leftover(jobs) or "a job")
-            self._wait_while(lambda: work.leftover(jobs))
+        self._wait_and_report(work, lambda: work.leftover(jobs), math.inf)
         weakest, grace_ms = weakest_awaited(work, end), context._start.get("stop_grace_ms")
+
+        def leftover() -> str:
+            return "" if context.cancelled else work.leftover(weakest)
+
+        if end["outcome"] == "succeeded" and self._wait_and_report(work, leftover, _BOUNDED_SECONDS):
+            return
         seconds = _GRACE_SECONDS if grace_ms is None else grace_ms / 1000
         self._send("complete", work.key, seconds)
-        if not self._wait_while(lambda: not context.cancelled and work.leftover(weakest), seconds):
+        if not self._wait_while(leftover, seconds):
             work.is_lingering = True
-            self._send("lingering", work.key, work.leftover(weakest) or "work")
+            self._send("lingering", work.key, leftover() or "work")
+
+    def _wait_and_report(self, work: Work, leftover: Callable[[], str], seconds: float) -> bool:
+        """Returns false if `leftover` still names running work `seconds` after the wait was reported."""
+        if self._wait_while(leftover, _GRACE_SECONDS):
+            return True
+        self._send("waiting", work.key, leftover() or "work")
+        return self._wait_while(leftover, seconds)
 
     def _may_hold_lock(self, context: Context) -> bool:
         """Returns false if a node confirms that no other task waits for this one."""
@@ -193,7 +207,7 @@ def format_stack(frame: FrameType | None) -> str:
 def weakest_awaited(work: Work, end: End) -> Hold:
     """Returns the weakest hold of the work that must have stopped before the attempt ends."""
     if end["outcome"] == "succeeded":
-        return Hold.BRIEFLY if work.is_locked else Hold.ALWAYS
+        return Hold.BOUNDED if work.is_locked else Hold.ALWAYS
     if end["outcome"] == "failed" and not end.get("snoozed"):
         is_retried = work.context.retries_left > 0 and not end["permanent"]
         return Hold.IF_FAILED if work.is_locked or is_retried else Hold.ALWAYS

@@ -90,17 +90,13 @@ def _start_thread(start: Callable[..., None], thread: threading.Thread) -> None:
         start(thread)
         return
     work = thread_owners[thread] = current()
-    if _hold(thread) is Hold.IF_FAILED:
+    hold = Hold.BOUNDED
+    if thread.daemon and thread.daemon is not INHERITED_DAEMON:
+        hold = Hold.IF_FAILED
         service_threads.add(thread)
     start(thread)
     if work:
-        work.add(weak_probe(thread, threading.Thread.is_alive), _hold(thread), f"the thread {thread.name!r}")
-
-
-def _hold(started: object) -> Hold:
-    """With `daemon=True`, the creator of a thread or a process declares that it is a service."""
-    daemon = getattr(started, "daemon", False)
-    return Hold.IF_FAILED if daemon and daemon is not INHERITED_DAEMON else Hold.BRIEFLY
+        work.add(weak_probe(thread, threading.Thread.is_alive), hold, f"the thread {thread.name!r}")
 
 
 def _note_spawn() -> Work | None:
@@ -121,7 +117,7 @@ def _spawn(spawn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         return spawn(*args, **kwargs)
     work, result = _note_spawn(), spawn(*args, **kwargs)
     if work and (pid := result[0] if isinstance(result, tuple) else result):
-        work.add_subprocess(pid, Hold.BRIEFLY)
+        work.add_subprocess(pid)
     return result
 
 
@@ -134,7 +130,7 @@ def _start_process(start: Callable[..., None], process: Any, /, *args: Any, **kw
     finally:
         # The handler can be interrupted when the process already exists.
         if work and not is_pool_worker and (pid := getattr(process, "pid", None)):
-            work.add_subprocess(pid, _hold(process))
+            work.add_subprocess(pid)
 
 
 class _Consumers:
@@ -213,7 +209,7 @@ def _submit(submit: Callable[..., Any], executor: object, function: Any, /, *arg
         work.add(is_pending, Hold.IF_LOCKED)
     else:
         # A library can run a permanent service as a job.
-        work.add(is_pending, Hold.BRIEFLY)
+        work.add(is_pending, Hold.BOUNDED)
     return future
 
 
@@ -237,7 +233,7 @@ def _create_future(create: Callable[..., None], future: Future[Any]) -> None:
         if sys._getframe(2).f_code.co_name == "submit":
             hold = Hold.IF_LOCKED
         else:
-            hold = Hold.BRIEFLY if is_application(requester()) else Hold.IF_FAILED
+            hold = Hold.BOUNDED if is_application(requester()) else Hold.IF_FAILED
         work.add(weak_probe(future, _is_pending), hold)
 
 
@@ -257,7 +253,7 @@ def _add_callback(add: Callable[..., None], future: Future[Any], fn: Callable[..
 
     add(future, call)
     is_unfinished = weak_probe(future, lambda _: not has_returned)
-    work.add(is_unfinished, Hold.BRIEFLY, "the callback of a future")
+    work.add(is_unfinished, Hold.BOUNDED, "the callback of a future")
 
 
 def _is_pending(future: Future[Any]) -> bool:

@@ -218,7 +218,9 @@ class Pool:
         regular = [p for p in self.processes if p.role is Role.REGULAR and not p.outdated]
         active = [process for process in regular if process.ready or process.attempts]
         missing = max(wanted - max(self._size - len(active), 0), 0)
-        for process in [p for p in active if p.served and not p.attempts][:missing]:
+        idle = [process for process in active if process.served and not process.attempts]
+        # Detached work ends with its process.
+        for process in sorted(idle, key=lambda process: process.tainted)[:missing]:
             process.outdated, self._check_at = True, 0
 
     def _is_needed_for_fresh(self, process: Process) -> bool:

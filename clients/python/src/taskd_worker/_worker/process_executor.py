@@ -59,6 +59,9 @@ class ProcessExecutor(Executor):
                 end = variables.for_attempt().run(self._run_interruptibly, work)
                 # An alarm that the handler has not cancelled would hit the next task.
                 signal.alarm(0)
+                if end["outcome"] == "succeeded" and work.context._start.get("isolate"):
+                    # The next isolated attempt replaces this process, which would kill its threads.
+                    work.is_locked = True
                 if self._must_wait(work, end):
                     self._wait_for_work(work, end)
                 if not work.is_lingering:

@@ -23,9 +23,9 @@ class Hold(enum.IntEnum):
 
     NEVER = 0
     IF_FAILED = 1
-    """A service, which continues after a success."""
-    BRIEFLY = 2
-    """Work that may be permanent. If it could overlap with another attempt, it has a grace period."""
+    """Work that a success detaches, such as a subprocess or a daemon thread."""
+    BOUNDED = 2
+    """Work that may be permanent, such as a thread. A success retains its locks for a limited time."""
     IF_LOCKED = 3
     """A job. It is awaited like the handler if the attempt holds a lock, and otherwise briefly."""
     ALWAYS = 4
@@ -55,11 +55,11 @@ class Work:
             self.hold()
             self._purge_at = max(2 * len(self._probes), _PURGE_JOBS_MIN)
 
-    def add_subprocess(self, pid: int, hold: Hold) -> None:
+    def add_subprocess(self, pid: int) -> None:
         self._children.add(pid)
         is_running = functools.partial(subprocesses.is_running, pid, self._children)
         self._pids[is_running] = pid
-        self.add(is_running, hold, f"the subprocess {pid}")
+        self.add(is_running, Hold.IF_FAILED, f"the subprocess {pid}")
 
     def subprocesses(self) -> list[int]:
         """Returns the subprocesses that are not known to have exited."""
@@ -75,7 +75,7 @@ class Work:
         if hold >= weakest:
             return name
         has_orphan = (
-            weakest <= Hold.BRIEFLY and self.has_spawned and subprocesses.has_orphan(self._initial_members)
+            weakest is Hold.IF_FAILED and self.has_spawned and subprocesses.has_orphan(self._initial_members)
         )
         return "a subprocess" if has_orphan else ""
 
