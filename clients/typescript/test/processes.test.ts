@@ -168,8 +168,10 @@ describe("handler processes", { timeout: 500_000 }, () => {
       start(["--import", pathOf("preload.js")]);
       for (const how of [...kept, ...replaced]) {
         const stopGrace = kept.includes(how) ? "10m" : 200;
+        // After a success, only the timeout shortens the wait.
+        const timeout = finish === "return" && replaced.includes(how) ? "3s" : undefined;
         const handle = await abandon
-          .using({ lock, stopGrace, retries: 1, retryBackoff: 1 })
+          .using({ lock, stopGrace, timeout, retries: 1, retryBackoff: 1 })
           .submit(how, finish);
         assert.equal(await handle.result(WAIT), finish === "throw" ? kept.includes(how) : null, how);
         const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
@@ -181,12 +183,17 @@ describe("handler processes", { timeout: 500_000 }, () => {
     });
   }
 
-  it("treats a unique key and a schedule that forbids overlaps as locks", async () => {
+  it("waits beyond the grace period for the leftovers of a success with an implicit lock", async () => {
     start([], { FAULTS_FORBID: "1" });
-    await (await abandon.using({ unique: "key", stopGrace: 100 }).submit("endless", "return")).result(WAIT);
+    const owner = await currentPid();
+    const handle = await abandon.using({ unique: "key", stopGrace: 1 }).submit("endless", "return");
+    await until("the message", async () => (await handle.status()).message?.includes("waiting for a promise"));
     await until("the schedule", async () => (await taskd("schedule", "list")).includes("faults-exclusive"));
     await taskd("schedule", "trigger", "faults-exclusive");
-    await worker.printed(/(replacing handler process[^]*){2}/);
+    await worker.printed(/(waiting for a promise[^]*){2}/);
+    open("never");
+    await handle.result(WAIT);
+    assert.equal(await currentPid(), owner);
     await taskd("schedule", "remove", "faults-exclusive");
   });
 
@@ -204,7 +211,9 @@ describe("handler processes", { timeout: 500_000 }, () => {
     start();
     const neighbor = await hold.submit("a");
     await worker.printed(/holding a/);
-    const held = await abandon.using({ lock: "account", stopGrace: 100 }).submit("endless", "return");
+    const held = await abandon
+      .using({ lock: "account", stopGrace: 100, timeout: "3s" })
+      .submit("endless", "return");
     const owner = Number((await worker.printed(/replacing handler process (\d+)/))[1]);
     assert.notEqual(await currentPid(), owner);
     assert.equal((await held.status()).state, "running");

@@ -39,6 +39,9 @@ const MISSED_TO_KILL = 30;
 const UNCERTAIN_KILL_MS = 300_000;
 /** The time that other attempts have to finish while a held attempt waits for the termination of their process. */
 const DRAIN_MS = 300_000;
+/** The time that the leftovers of a successful attempt have to finish after the grace period. They may be permanent. */
+const LEFTOVERS_MS = 300_000;
+const LEFTOVERS_HINT = "await it, or start permanent helpers in onStartup";
 
 export interface ProcessOptions {
   /** `FILE` or `FILE:EXPORT`. */
@@ -388,7 +391,7 @@ export class HandlerProcess {
     if (event.type === "held") {
       attempt.hasLeftovers = true;
       // A stopped attempt has its own kill deadline.
-      if (!attempt.stop) this.#awaitLeftovers(attempt, event.outcome);
+      if (!attempt.stop) this.#awaitLeftovers(key, attempt, event.outcome);
       return;
     }
     if (event.type === "end") {
@@ -441,11 +444,18 @@ export class HandlerProcess {
     attempt.timers.progress?.();
   }
 
-  /** Gives leftovers the grace period to finish. */
-  #awaitLeftovers(attempt: Attempt, outcome: Outcome): void {
+  /** Gives leftovers the grace period to finish, and those of a success more time within the attempt's timeout. */
+  #awaitLeftovers(key: string, attempt: Attempt, outcome: Outcome): void {
+    const { start, timers, startedMs = Date.now() } = attempt;
     this.#hold(attempt, outcome);
-    const graceMs = attempt.start.stop_grace_ms ?? this.#killGraceMs;
-    attempt.timers.hold = startTimer(graceMs, () => this.#drain(attempt));
+    timers.hold = startTimer(start.stop_grace_ms ?? this.#killGraceMs, () => {
+      const leftMs = startedMs + (start.run_timeout_ms ?? Infinity) - Date.now();
+      if (outcome.outcome !== "succeeded" || leftMs <= 0) return this.#drain(attempt);
+      timers.hold = startTimer(Math.min(leftMs, LEFTOVERS_MS), () => this.#drain(attempt));
+      const message = "the handler has returned; waiting for a promise or a thread that it left running";
+      this.#listener.report(key, { message });
+      log("warning", `${start.kind} ${key}: ${message}; ${LEFTOVERS_HINT}`);
+    });
   }
 
   /** Terminates the process of a held attempt after its other attempts. */
@@ -454,7 +464,7 @@ export class HandlerProcess {
     attempt.timers.hold?.();
     attempt.timers.hold = startTimer(DRAIN_MS, () => this.#evict(cause));
     attempt.awaitsExit = true;
-    this.#replace(`${cause}; await it, or start permanent helpers in onStartup`);
+    this.#replace(`${cause}; ${LEFTOVERS_HINT}`);
     this.#exitIfDrained();
   }
 
