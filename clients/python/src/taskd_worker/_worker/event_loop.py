@@ -37,9 +37,18 @@ def _create_task(create: Callable[..., Any], /, coro: Any, **options: Any) -> An
     if work := current():
         frame = getattr(coro, "cr_frame", None)
         if (frame and not is_service(frame.f_globals)) or not is_service(requester()):
+            # `gather` abandons its other members if one fails, and the handler may catch that error.
+            hold = Hold.BOUNDED if _is_gathering() and is_application(requester()) else Hold.IF_FAILED
             name = f"the coroutine {frame.f_code.co_name}" if frame else "a coroutine"
-            work.add(weak_probe(task, lambda task: not task.done()), Hold.IF_FAILED, name)
+            work.add(weak_probe(task, lambda task: not task.done()), hold, name)
     return task
+
+
+def _is_gathering() -> bool:
+    frame = sys._getframe(3)
+    while frame.f_back and frame.f_back.f_globals is vars(asyncio.tasks):
+        frame = frame.f_back
+    return frame.f_code.co_name == "gather"
 
 
 def _create_timer(create: Callable[..., Any], /, *args: Any, **options: Any) -> Any:

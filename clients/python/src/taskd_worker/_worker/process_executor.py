@@ -24,14 +24,17 @@ from .._app import App
 from .._errors import Interrupted
 from .._execution import End
 from . import channel, event_loop
+from .children import Children
 from .executor import Executor, format_stack
 from .scopes import Variables
 from .work import Work
 
 
 class ProcessExecutor(Executor):
-    def __init__(self, app: App, config: dict[str, Any], sock: socket.socket, dump: int) -> None:
-        super().__init__(app, config, sock)
+    def __init__(
+        self, app: App, config: dict[str, Any], sock: socket.socket, children: Children, dump: int
+    ) -> None:
+        super().__init__(app, config, sock, children)
         self._dump = dump
         self._accepted: deque[Work] = deque()
         # The attempt whose handler is running and has not been interrupted.
@@ -56,6 +59,9 @@ class ProcessExecutor(Executor):
                 end = variables.for_attempt().run(self._run_interruptibly, work)
                 # An alarm that the handler has not cancelled would hit the next task.
                 signal.alarm(0)
+                if end["outcome"] == "succeeded" and work.context._start.get("isolate"):
+                    # The next isolated attempt replaces this process, which would kill its threads.
+                    work.is_locked = True
                 if self._must_wait(work, end):
                     self._wait_for_work(work, end)
                 if not work.is_lingering:
