@@ -1,0 +1,107 @@
+//! The calls for schedules, the cluster configuration and the requests of operators.
+
+use proto::NodeId;
+use proto::api::ApiError;
+use proto::config::Workload;
+use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
+use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
+
+use super::{Handle, kib, spec_bytes};
+use crate::core::{Configuration, Examined, Step};
+use crate::driver::Class;
+
+impl Handle {
+    /// Adds, changes, triggers or removes a schedule. Returns once the change is stored durably.
+    ///
+    /// # Errors
+    /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
+    /// It can safely be sent again with the same ids.
+    pub async fn schedule_order(&self, order: ScheduleOrder) -> Result<ScheduleDone, ApiError> {
+        let bytes = match &order {
+            ScheduleOrder::Add { spec, .. } => spec_bytes(&spec.task),
+            _ => 0,
+        };
+        let (reservation, left) = self.reserve(kib(bytes), "changed").await?;
+        let permit = self.permit.clone();
+        self.ask(Class::Change, left, move |driver, now, reply| {
+            let done = driver.with_room(|core, room| {
+                core.authorize_schedule_order(permit.as_deref(), &order)?;
+                core.schedule_order(now, order, room)
+            });
+            driver.acknowledge(reply, done);
+            drop(reservation);
+        })
+        .await
+    }
+
+    /// Returns one schedule.
+    ///
+    /// # Errors
+    /// There is no schedule with this name, or this node is not the leader.
+    pub async fn schedule(&self, name: ScheduleName) -> Result<ScheduleView, ApiError> {
+        self.query(move |driver, now| driver.core.schedule_view(now, &name)).await
+    }
+
+    /// Returns a page of schedules in the order of their names. The page starts after the name `after`, or with the first
+    /// schedule.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn schedules(&self, after: Option<ScheduleName>) -> Result<SchedulePage, ApiError> {
+        self.query(move |driver, now| Ok(driver.core.schedule_page(now, after.as_ref()))).await
+    }
+
+    /// Carries out an operator's order, such as draining a node or setting a quota. Returns once the change is stored durably.
+    ///
+    /// # Errors
+    /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
+    /// It can safely be sent again.
+    pub async fn operate(&self, order: OperateOrder) -> Result<OperateDone, ApiError> {
+        self.change(move |driver, now| driver.core.operate(now, order)).await
+    }
+
+    /// Gives up all attempts on a node that an operator has powered off. Returns once that is stored durably.
+    ///
+    /// # Errors
+    /// The node is a member or sends heartbeats, or this node is not the leader. With [`ApiErrorKind::Unknown`], the attempts may
+    /// have been given up. The request can safely be sent again.
+    pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, ApiError> {
+        self.change(move |driver, now| driver.core.engine.release_node(now, &node)).await
+    }
+
+    /// Compares the workload of a configuration with what exists, and checks whether it can be applied.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low, or this node is not the leader.
+    pub async fn examine(&self, workload: Workload) -> Result<Examined, ApiError> {
+        self.query(move |driver, _| driver.core.examine_workload(&workload, driver.room())).await
+    }
+
+    /// Brings the workload in line with a revision of the cluster's configuration. Returns what could not be done yet, one
+    /// line each, once everything else is stored durably. Repeating an order is safe, unless it reverts changes by hand.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have
+    /// been carried out.
+    pub async fn configure(&self, mut order: Configuration) -> Result<Vec<String>, ApiError> {
+        loop {
+            let next = order.clone();
+            let Step { problems, more } = self
+                .change(move |driver, now| driver.with_room(|core, room| core.configure(now, next, room)))
+                .await?;
+            if !more {
+                return Ok(problems);
+            }
+            // The log knows from the first turn on that something is left to do.
+            order.again = false;
+        }
+    }
+
+    /// Returns what operators have set (drained nodes, a pause, quotas) and the state of every known node.
+    ///
+    /// # Errors
+    /// This node is not the leader.
+    pub async fn operations(&self) -> Result<Operations, ApiError> {
+        self.query(move |driver, now| Ok(driver.core.operations(now))).await
+    }
+}

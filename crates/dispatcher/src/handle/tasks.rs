@@ -1,0 +1,280 @@
+//! The calls that submit, read and change tasks.
+
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind, ListFilter, Submission, Submitted, TaskPage, Why};
+use proto::bulk::{BulkDone, BulkOrder};
+use proto::change::Changes;
+use proto::failures::GroupScope;
+use proto::runner::{OutputChunk, Refusal};
+use proto::task::{TaskSpec, TaskView};
+use proto::{NodeId, TaskId};
+use task_engine::{InView, Incomplete, Unmet};
+use task_store::{Fingerprint, unique_key};
+
+use super::{CALL_DEADLINE, Handle, kib, spec_bytes};
+use crate::changes::{Entry, FeedEvent};
+use crate::core::Located;
+use crate::driver::{Class, Driver, Event};
+
+/// Time limit for an order that changes many tasks. It is carried out to its end even if its caller has given up.
+const BULK_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Upper bound on the time for which a caller can wait for a change of tasks.
+const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Upper bound on the bytes of output in one answer.
+const OUTPUT_BYTES_MAX: u32 = 1024 * 1024;
+
+impl Handle {
+    /// Submits tasks. Returns an answer for each task, once the accepted tasks are stored durably.
+    ///
+    /// # Errors
+    /// With [`ApiErrorKind::NoLeader`] or [`ApiErrorKind::Full`], no task was queued. With [`ApiErrorKind::Unknown`], the tasks
+    /// may have been queued. To find out, submit the tasks again with the same ids; this never creates a second task.
+    pub async fn submit(&self, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
+        let (room, left) = self.reserve(share(&tasks), "queued").await?;
+        let class = Class::Submit(tasks.len());
+        self.ask(class, left, move |driver, now, reply| driver.submit(now, tasks, room, reply)).await
+    }
+
+    /// Returns one task. `id` may be abbreviated as long as it fits only one task. A large payload is empty after the task has
+    /// succeeded, except for a worker task.
+    ///
+    /// # Errors
+    /// No task or several tasks match `id`, or this node is not the leader.
+    pub async fn show(&self, id: String) -> Result<TaskView, ApiError> {
+        let view = self.query(move |driver, _| {
+            let Incomplete { response, mut bodies } = driver.core.engine.show(&id)?;
+            let response = driver.as_recorded(response);
+            bodies.retain(|(position, _)| *position == InView::Payload || response.state.is_final());
+            Ok(Incomplete { response, bodies })
+        });
+        crate::bodies::read_view(view.await?, &self.log).await
+    }
+
+    /// Returns whether each submission differs from the existing task with its ID, or `None` where that is unknown.
+    ///
+    /// # Errors
+    /// There are too many tasks, or this node is not the leader.
+    pub async fn compare_tasks(&self, tasks: Vec<Submission>) -> Result<Vec<Option<bool>>, ApiError> {
+        if tasks.len() > proto::BATCH_TASKS_MAX {
+            let message =
+                format!("cannot compare {} tasks: the limit is {}", tasks.len(), proto::BATCH_TASKS_MAX);
+            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+        }
+        // Releases before 0.3.0 did not name a task after its `ref`, so a task that was stored without a name is the same task.
+        let unnamed = tasks
+            .iter()
+            .map(|task| (task.id, Fingerprint::of(&TaskSpec { name: None, ..task.spec.clone() })));
+        let fingerprints: Vec<_> =
+            tasks.iter().map(|task| (task.id, Fingerprint::of(&task.spec))).chain(unnamed).collect();
+        let results = self.query(move |driver, _| {
+            Ok(fingerprints.into_iter().map(|(id, task)| driver.core.db().differs(id, task)).collect())
+        });
+        let mut results: Vec<Option<bool>> = results.await?;
+        let unnamed = results.split_off(tasks.len());
+        // A unique task is expected to differ from the submissions that were merged into it.
+        let is_comparable = |task: &Submission| unique_key(&task.spec).is_none();
+        Ok(results
+            .into_iter()
+            .zip(unnamed)
+            .map(|(differs, unnamed)| if unnamed == Some(false) { unnamed } else { differs })
+            .zip(&tasks)
+            .map(|(differs, task)| differs.filter(|_| is_comparable(task)))
+            .collect())
+    }
+
+    /// Returns a page of tasks, newest first.
+    ///
+    /// # Errors
+    /// The filter's cursor is malformed, or this node is not the leader.
+    pub async fn list(&self, filter: ListFilter) -> Result<TaskPage, ApiError> {
+        self.query(move |driver, _| {
+            let mut page = driver.core.db().list(&filter)?;
+            page.tasks = page.tasks.into_iter().map(|view| driver.as_recorded(view)).collect();
+            Ok(page)
+        })
+        .await
+    }
+
+    /// Explains why a task is in its present state, for example what it waits for.
+    ///
+    /// # Errors
+    /// See [`show`](Self::show).
+    pub async fn why(&self, id: String) -> Result<Why, ApiError> {
+        self.query(move |driver, now| {
+            Ok(driver.core.why(now, driver.core.db().find(&id)?, !driver.parts.lease.holds()))
+        })
+        .await
+    }
+
+    /// Cancels a task. Returns the task once the cancellation is stored durably.
+    ///
+    /// # Errors
+    /// The task has already finished in another way, or there is one of the errors of [`show`](Self::show). With
+    /// [`ApiErrorKind::Unknown`], the task may have been cancelled.
+    pub async fn cancel(&self, id: String) -> Result<TaskView, ApiError> {
+        self.execute(Class::Change, Driver::reply, move |driver, now| driver.core.engine.cancel(now, &id))
+            .await
+    }
+
+    /// Queues a task again that has finished without success.
+    ///
+    /// # Errors
+    /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one of
+    /// the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
+    pub async fn retry(&self, id: String) -> Result<TaskView, ApiError> {
+        let permit = self.permit.clone();
+        self.execute(Class::Change, Driver::reply, move |driver, now| {
+            driver.core.engine.authorize_retry(permit.as_deref(), &id)?;
+            driver.core.retry(now, &id)
+        })
+        .await
+    }
+
+    /// Queues a task again that has finished without success, together with all tasks that were cancelled because they depend on
+    /// it. Returns the ids of these tasks, first that of the task itself.
+    ///
+    /// # Errors
+    /// There is nothing to queue, there are too many tasks, or there is one of the errors of [`retry`](Self::retry).
+    pub async fn retry_with_dependents(&self, id: String) -> Result<Vec<TaskId>, ApiError> {
+        self.requeue(id, true, Unmet::Reject).await
+    }
+
+    /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's id, followed by those of
+    /// the restored dependents if `with_dependents` is set.
+    ///
+    /// # Errors
+    /// See [`retry_with_dependents`](Self::retry_with_dependents).
+    pub async fn retry_ignoring_dependencies(
+        &self,
+        id: String,
+        with_dependents: bool,
+    ) -> Result<Vec<TaskId>, ApiError> {
+        self.requeue(id, with_dependents, Unmet::Ignore).await
+    }
+
+    async fn requeue(&self, id: String, dependents: bool, unmet: Unmet) -> Result<Vec<TaskId>, ApiError> {
+        let permit = self.permit.clone();
+        self.execute(Class::Change, Driver::reply, move |driver, now| {
+            driver.core.requeue(now, &id, dependents, unmet, permit.as_deref())
+        })
+        .await
+    }
+
+    /// Waits until one of the tasks has changed since the given revision, or has finished. The wait ends after `patience`, and
+    /// after a minute at the latest. Returns the present state of the tasks.
+    ///
+    /// # Errors
+    /// One of the tasks does not exist, too many callers are waiting, or this node is not the leader.
+    pub async fn watch(
+        &self,
+        tasks: Vec<(TaskId, u64)>,
+        patience: Duration,
+    ) -> Result<Vec<TaskView>, ApiError> {
+        let patience = patience.min(PATIENCE_MAX);
+        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
+            driver.watch(now, tasks, patience, reply)
+        })
+        .await
+    }
+
+    /// Returns the changes after the one with the id `after`, or the newest ones that are remembered. If there are none yet, waits
+    /// for the next one, but at most for `patience`, and a minute at the longest.
+    ///
+    /// # Errors
+    /// Too many callers are waiting, or this node is not the leader.
+    pub async fn changes(&self, after: Option<String>, patience: Duration) -> Result<Changes, ApiError> {
+        let patience = patience.min(PATIENCE_MAX);
+        self.ask(Class::Any, patience + CALL_DEADLINE, move |driver, now, reply| {
+            driver.follow(now, after.as_deref(), patience, reply)
+        })
+        .await
+    }
+
+    /// Adds the move of a virtual IP to the feed of changes. `words` is a sentence, and `at_ms` its Unix time in milliseconds. If the
+    /// dispatcher is overloaded, the move is left out.
+    pub fn vip_moved(&self, at_ms: u64, node: NodeId, words: String) {
+        let entry = Entry { at_ms, news: FeedEvent::Vip(node, words) };
+        let _ = self.events.try_send(Event::new(Class::Any, move |driver, _| driver.journal.add([entry])));
+    }
+
+    /// Cancels or retries all tasks that match a filter, or only counts them. Returns once all changes are stored durably.
+    ///
+    /// # Errors
+    /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
+    /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
+    pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
+        self.run_bulk(order, Unmet::Reject, None).await
+    }
+
+    /// Like [`bulk`](Self::bulk), but retries tasks even if the conditions of their finished dependencies are not met.
+    ///
+    /// # Errors
+    /// See [`bulk`](Self::bulk).
+    pub async fn bulk_ignoring_dependencies(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
+        self.run_bulk(order, Unmet::Ignore, None).await
+    }
+
+    pub(super) async fn run_bulk(
+        &self,
+        order: BulkOrder,
+        unmet: Unmet,
+        scope: Option<GroupScope>,
+    ) -> Result<BulkDone, ApiError> {
+        let permit = self.permit.clone();
+        self.ask(Class::Change, BULK_DEADLINE, move |driver, now, reply| {
+            driver.take_bulk(now, order, unmet, scope, permit, reply);
+        })
+        .await
+    }
+
+    /// Reads part of an attempt's output from the node on which the attempt ran. Attempt 0 stands for the newest.
+    ///
+    /// # Errors
+    /// The attempt does not exist or has no output, or its node does not answer.
+    pub async fn output(
+        &self,
+        id: String,
+        attempt: u32,
+        offset: u64,
+        bytes_max: u32,
+    ) -> Result<OutputChunk, ApiError> {
+        let located = self.query(move |driver, _| driver.core.locate(&id, attempt)).await?;
+        let Located { node, address, attempt } = located;
+        let bytes_max = bytes_max.min(OUTPUT_BYTES_MAX);
+        match self.clients.output(&node, &address, attempt, offset, bytes_max).await {
+            Ok(Ok(chunk)) => Ok(chunk),
+            Ok(Err(removed @ Refusal::OutputRemoved { .. })) => Err(ApiError::new(
+                ApiErrorKind::NotFound,
+                format!(
+                    "node {node} no longer has the output of attempt {}: {removed} (see \
+                     tasks.output_retention_age)",
+                    attempt.number
+                ),
+            )),
+            Ok(Err(Refusal::NoSuchAttempt)) => Err(ApiError::new(
+                ApiErrorKind::NotFound,
+                format!(
+                    "output of attempt {} not found on node {node}; it may have been removed",
+                    attempt.number
+                ),
+            )),
+            Ok(Err(refusal)) => Err(ApiError::new(ApiErrorKind::Internal, format!("node {node}: {refusal}"))),
+            Err(reason) => Err(ApiError::new(
+                ApiErrorKind::NotFound,
+                format!(
+                    "cannot fetch the output of attempt {} from node {node}: {reason}; try again when \
+                     the node is reachable",
+                    attempt.number
+                ),
+            )),
+        }
+    }
+}
+
+/// Returns the size of the submissions in KiB, as it counts towards [`SUBMISSIONS_KIB_MAX`](super::SUBMISSIONS_KIB_MAX).
+fn share(tasks: &[Submission]) -> u32 {
+    kib(tasks.iter().map(|task| spec_bytes(&task.spec)).sum())
+}
