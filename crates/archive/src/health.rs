@@ -16,7 +16,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// A loop that can fail independently. If several fail, the status shows the error of the first.
-/// Its text can follow "failed to".
+/// The display name of each variant completes the phrase "failed to".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(const_into_str)]
 pub(crate) enum Activity {

@@ -23,7 +23,7 @@ pub(crate) struct FileError {
 
 /// Files that are written one after the other. Each series has its own share of the disk, so that many submissions do not push the
 /// operators' orders out.
-/// Its text is the prefix of the file names.
+/// The name of a series is the prefix of its file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(const_into_str)]
 pub(crate) enum Series {

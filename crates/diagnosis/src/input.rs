@@ -169,7 +169,7 @@ pub struct Own {
 }
 
 /// An activity that a node has to finish before it can lead, such as joining the cluster.
-/// Its text can follow "the node is".
+/// The display name of each variant completes the phrase "the node is".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum Work {
     /// Starting the embedded keeper.

@@ -88,7 +88,7 @@ pub(crate) struct Fault {
     /// The system's error number.
     #[serde(default)]
     errno: i32,
-    /// Only the daemon sets this, so it is not part of a shim's report.
+    /// The object that the error concerns. Only the daemon sets it, so it is not part of a shim's report.
     #[serde(skip)]
     subject: Option<Subject>,
 }

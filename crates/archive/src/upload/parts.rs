@@ -13,7 +13,7 @@ pub(super) struct Parts(Vec<Rows>);
 /// The result of an attempt to store one part.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// This many rows were stored.
+    /// The part was stored, with the given number of rows.
     Stored(usize),
     /// The part was rejected and has been halved.
     Split,

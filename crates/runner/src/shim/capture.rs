@@ -41,7 +41,7 @@ impl Capture {
         }
     }
 
-    /// Also keeps the end of the output in `recent`, if that is set.
+    /// Makes the capture keep the end of the output in `recent`, if that is set.
     pub(super) fn with_tail(self, recent: Option<Tail>) -> Self {
         Self { recent, ..self }
     }
