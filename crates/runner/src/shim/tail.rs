@@ -50,7 +50,7 @@ impl Tail {
     /// Returns the number of bytes to retain, which includes the start of a secret that extends into the tail.
     fn capacity(&self) -> usize {
         let masks_nothing = self.secrets.is_empty() && self.mask.is_empty();
-        KEPT_BYTES + if masks_nothing { 0 } else { secrets::BYTES_MAX as usize }
+        KEPT_BYTES + if masks_nothing { 0 } else { self.mask.reach().max(secrets::BYTES_MAX as usize) }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
