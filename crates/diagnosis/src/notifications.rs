@@ -19,7 +19,7 @@ const FAILING_MAX: Duration = Duration::from_secs(60);
 /// Returns the problems of the leader's targets. `unmatched` describes the patterns that match nothing.
 pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms: u64) -> Vec<TargetProblem> {
     let failing = targets.iter().filter_map(|target| {
-        let (name, error) = (&target.name, without_addresses(target.error.as_deref()?));
+        let (name, error) = (&target.name, public_reason(target)?);
         let duration = target.failing_since_ms.map(|ms| Duration::from_millis(wall_ms.saturating_sub(ms)));
         let waiting = text::counted(target.pending, "event");
         let state = duration.map(|it| format!(" has been failing for {}, with {waiting} waiting", span(it)));
@@ -37,10 +37,9 @@ pub fn target_problems(targets: &[TargetStatus], unmatched: Vec<String>, wall_ms
     failing.chain(unmatched).collect()
 }
 
-/// Omits addresses, paths and quoted names. Every reader sees the status, but only operators see the settings of targets.
-fn without_addresses(error: &str) -> String {
-    let is_address = |word: &str| word.trim_end_matches([':', '.']).contains(['@', '/', '"', '.', ':']);
-    error.split(' ').map(|word| if is_address(word) { "…" } else { word }).collect::<Vec<_>>().join(" ")
+/// Returns the reason why a target fails, if it does. Every reader sees the status, but the full error can quote the target's settings.
+fn public_reason(target: &TargetStatus) -> Option<&str> {
+    target.error.as_ref().map(|_| target.error_summary.as_deref().unwrap_or("the latest delivery failed"))
 }
 
 /// Returns the problems in the leader's status.

@@ -139,11 +139,12 @@ impl Driver {
 
     fn statuses(&self) -> Vec<TargetStatus> {
         let status = |(name, slot): (&String, &Slot)| {
-            let Status { delivered_ms, error, failing_since_ms } = slot.status.borrow().clone();
+            let Status { delivered_ms, error, failing_since_ms, .. } = slot.status.borrow().clone();
             let conditions = Condition::of(&slot.target.route).map(|it| it.as_str().to_owned());
             TargetStatus {
                 name: name.clone(),
                 method: slot.target.method.name().to_owned(),
+                error_summary: error.as_ref().and(slot.status.borrow().summary).map(str::to_owned),
                 events: slot.target.events.iter().map(ToString::to_string).chain(conditions).collect(),
                 pending: *slot.pending.borrow(),
                 delivered_ms,
@@ -172,12 +173,14 @@ impl Driver {
             let link = target.link.as_deref().or(options.link.as_deref());
             let entries = vec![Entry::test(&name, link, now_ms)];
             let message = Message { cluster: options.cluster, target: &name, now_ms, entries };
-            let result = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
-                Ok(receipt) => receipt.warning.map_or(Ok(receipt.response), Err),
-                Err(failure) => Err(failure.error),
-            };
+            let (summary, result) =
+                match transport::deliver(&target, options.secrets.as_deref(), &message).await {
+                    Ok(receipt) => (receipt.summary(), receipt.warning.map_or(Ok(receipt.response), Err)),
+                    Err(failure) => (Some(failure.summary), Err(failure.error)),
+                };
             // Waiting notices are retried, and their results take precedence.
             if *pending.borrow() == 0 {
+                status.send_modify(|status| status.summary = summary);
                 status.send_modify(|status| status.set_error(result.clone().err(), now_ms));
             }
             let failed =

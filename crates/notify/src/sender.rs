@@ -24,6 +24,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The result of a target's latest deliveries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Status {
+    /// The reason for `error` without names and addresses, if known.
+    pub(crate) summary: Option<&'static str>,
     pub(crate) delivered_ms: Option<u64>,
     pub(crate) error: Option<String>,
     pub(crate) failing_since_ms: Option<u64>,
@@ -106,11 +108,13 @@ impl Sender {
         let receipt = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
             Ok(receipt) => receipt,
             Err(failure) => {
+                self.status.send_modify(|status| status.summary = Some(failure.summary));
                 options.metrics.failures.of(&self.name).inc();
                 self.outbox.failed(&batch, failure.cause, options.clock.now());
                 return self.report(failure.error, since_ms);
             }
         };
+        self.status.send_modify(|status| status.summary = receipt.summary());
         if batch.deferred().is_empty() {
             options.metrics.sent.of(&self.name).inc_by(message.events());
         }

@@ -235,6 +235,9 @@ pub struct TargetStatus {
     /// The error of the latest delivery, if that failed.
     #[serde(default)]
     pub error: Option<String>,
+    /// The reason for the error as a fixed phrase, which contains no names or addresses and appears in the cluster's status.
+    #[serde(default)]
+    pub error_summary: Option<String>,
     /// The time since which deliveries have been failing, in Unix milliseconds.
     #[serde(default)]
     pub failing_since_ms: Option<u64>,

@@ -86,7 +86,8 @@ fn a_lasting_delivery_failure_degrades_the_status_of_every_member() {
         let target = proto::notify::TargetStatus {
             name: "ops".to_owned(),
             pending,
-            error: Some("cannot connect to mail.internal:25: Connection refused".to_owned()),
+            error: Some("the certificate is not valid for mailhost".to_owned()),
+            error_summary: Some("cannot establish a connection".to_owned()),
             failing_since_ms: Some(0),
             ..Default::default()
         };
@@ -98,7 +99,7 @@ fn a_lasting_delivery_failure_degrades_the_status_of_every_member() {
         assert_eq!(follower.summary.starts_with("DEGRADED"), degrades);
         let text = if degrades { follower.summary } else { follower.notes.concat() };
         assert!(
-            text.contains("target ops") && text.contains("cannot connect to … Connection refused"),
+            text.contains("target ops") && text.contains("cannot establish") && !text.contains("mailhost"),
             "{text}"
         );
     }

@@ -60,11 +60,18 @@ pub(super) async fn send(
             if let Some(login) = login.clone().filter(|_| !url.tls) {
                 request.headers_mut().insert(PROXY_AUTHORIZATION, login);
             }
-            proxy::open(&via.url, login.as_ref().and_then(|it| it.to_str().ok()), &url, ca).await?
+            proxy::open(&via.url, login.as_ref().and_then(|it| it.to_str().ok()), &url, ca)
+                .await
+                .map_err(Failure::unconnected)?
         }
-        None => connect::open(&url, ca).await?.0,
+        None => connect::open(&url, ca).await.map_err(Failure::unconnected)?.0,
     });
-    let broken = |error: hyper::Error| format!("no valid HTTP response: {}", text::with_causes(&error));
+    let broken = |error: hyper::Error| {
+        Failure::unavailable("no valid HTTP response")(format!(
+            "no valid HTTP response: {}",
+            text::with_causes(&error)
+        ))
+    };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(broken)?;
     let mut exchange = pin!(async {
         let response = sender.send_request(request).await.map_err(broken)?;
@@ -159,7 +166,11 @@ async fn evaluate(
     {
         text.push_str(&format!(": {code}"));
     }
-    Err(Failure { cause, error: text })
+    Err(Failure {
+        cause,
+        error: text,
+        summary: status.canonical_reason().unwrap_or("unexpected HTTP status"),
+    })
 }
 
 /// Returns the body if it is a code such as Slack's `channel_not_found`. Any other body could quote the request.

@@ -32,17 +32,40 @@ pub(crate) struct Receipt {
     pub(crate) rejection: Option<String>,
 }
 
+impl Receipt {
+    /// Returns the counterpart of [`Failure::summary`] for the warning.
+    pub(crate) fn summary(&self) -> Option<&'static str> {
+        self.warning.as_ref().map(|_| "only some recipients were accepted")
+    }
+}
+
 /// The result of a failed delivery.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) cause: Cause,
     /// A description that contains no credentials.
     pub(crate) error: String,
+    /// The reason for callers that may not see the target's settings. The type excludes names and addresses.
+    pub(crate) summary: &'static str,
+}
+
+impl Failure {
+    fn unavailable(summary: &'static str) -> impl Fn(String) -> Self {
+        move |error| Self { cause: Cause::Unavailable(None), error, summary }
+    }
+
+    fn unconnected(error: String) -> Self {
+        Self::unavailable("cannot establish a connection")(error)
+    }
+
+    fn mail(error: String) -> Self {
+        Self::unavailable("the mail server did not accept the mail")(error)
+    }
 }
 
 impl From<String> for Failure {
     fn from(error: String) -> Self {
-        Self { cause: Cause::Unavailable(None), error }
+        Self::unavailable("cannot prepare the message; check the target's settings and secrets")(error)
     }
 }
 
@@ -69,7 +92,9 @@ pub(crate) async fn deliver(
         };
         http::send(endpoint, secrets, ca, body, message.now_ms).await
     };
-    let timed_out = |_| Err(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs()).into());
+    let timed_out = |_| {
+        Err(Failure::unavailable("timed out")(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs())))
+    };
     tokio::time::timeout(DELIVERY_TIMEOUT, Box::pin(delivery)).await.unwrap_or_else(timed_out)
 }
 

@@ -45,21 +45,22 @@ pub(super) async fn send(
     };
     let mut refusals = Vec::new();
     let mut connection = loop {
-        let mut connection = open(mail, ca).await?;
+        let mut connection = open(mail, ca).await.map_err(Failure::unconnected)?;
         if let Some(credentials) = &credentials {
             let result = connection.auth(&[Mechanism::Plain, Mechanism::Login], credentials).await;
             // The text of the response could quote the credentials.
-            result.map_err(|error| match error.status() {
+            let result = result.map_err(|error| match error.status() {
                 Some(code) => format!("SMTP authentication failed with code {code}; check user and password"),
                 None if error.is_client() => {
                     "the mail server offers neither AUTH PLAIN nor AUTH LOGIN".to_owned()
                 }
                 None => "SMTP authentication failed: no valid response".to_owned(),
-            })?;
+            });
+            result.map_err(Failure::unavailable("SMTP authentication failed"))?;
         }
         let from = MailFrom::new(Some(mail.from.email.clone()), Vec::new());
-        connection.command(from).await.map_err(|error| describe("MAIL FROM", &error))?;
-        if add_recipients(&mut connection, mail, &mut refusals).await? {
+        connection.command(from).await.map_err(|error| Failure::mail(describe("MAIL FROM", &error)))?;
+        if add_recipients(&mut connection, mail, &mut refusals).await.map_err(Failure::mail)? {
             break connection;
         }
     };
@@ -69,10 +70,10 @@ pub(super) async fn send(
     let warning = warn(&refusals);
     let deferred = refusals.extract_if(.., |it| !it.is_permanent).map(|it| it.recipient).collect();
     let rejection = warn(&refusals);
-    connection.command(Data).await.map_err(|error| describe("DATA", &error))?;
+    connection.command(Data).await.map_err(|error| Failure::mail(describe("DATA", &error)))?;
     let response = connection.message(&content).await.map_err(|error| Failure {
         cause: if error.is_permanent() { Cause::Rejected } else { Cause::Unavailable(None) },
-        error: describe("message", &error),
+        ..Failure::mail(describe("message", &error))
     })?;
     drop(tokio::time::timeout(QUIT_TIMEOUT, connection.quit()).await);
     let text = quote(response.first_line().unwrap_or_default());

@@ -57,7 +57,9 @@ async fn http_responses_are_classified_without_quoting_credentials() {
     ] {
         let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let (result, request) = exchange(keys, &response).await;
-        assert_eq!(result, Err(Failure { cause, error: error.to_owned() }));
+        let failure = result.unwrap_err();
+        assert_eq!((failure.cause, failure.error.as_str()), (cause, error));
+        assert!(error.contains(failure.summary), "{failure:?}");
         assert!(
             request.starts_with("POST /swordfish?a=b ") && request.contains(": Bearer opensesame\r\n"),
             "{request}"

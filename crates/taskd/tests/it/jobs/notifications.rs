@@ -251,7 +251,7 @@ async fn a_bad_recipient_blocks_no_other_and_every_node_reports_the_target() {
                 let text = run_at(&node.address, command).await.stdout;
                 let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
                 assert!(!text.contains("typo@"), "{text}");
-                (text.contains(unmatched) && text.contains("unknown domain")).then_some(())
+                (text.contains(unmatched) && text.contains("only some recipients")).then_some(())
             })
             .await;
         }
