@@ -139,6 +139,8 @@ async fn a_bulk_cancel_selects_what_the_same_filter_lists() {
         let cancel = [&["task", "cancel", "--dry-run", "-o", "json"], filter].concat();
         assert_eq!(succeeds(&cluster, &cancel).await.json()["matched"], count, "{filter:?}");
     }
+    let preview = succeeds(&cluster, &["task", "cancel", "--kind", "exec", "--dry-run"]).await;
+    assert!(preview.stderr.contains("not selected: 1 task in runs"), "{preview:?}");
     let done = succeeds(&cluster, &["task", "cancel", "--kind", "exec", "--yes", "-o", "json"]).await.json();
     assert_eq!(done["done"], 1);
     assert_eq!(states(&cluster, &run).await, ["running", "pending"]);
