@@ -33,7 +33,7 @@ use task_store::EventCursor;
 
 use self::nodes::Roster;
 
-pub use self::configure::{current_jobs, examine_jobs, removal_notes};
+pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::nodes::Health;
 pub use self::views::{archived_run, job_list};
 

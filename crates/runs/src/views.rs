@@ -222,6 +222,9 @@ fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
     else {
         return ("the run is about to start".to_owned(), None);
     };
+    if let Some(reason) = engine.why_renamed(task, lock) {
+        return reason;
+    }
     let reason = match limited_job(&lock.key) {
         Some(job) => {
             format!(

@@ -23,6 +23,7 @@ mod outcomes;
 mod quotas;
 mod rate_limits;
 mod release;
+mod renames;
 mod reports;
 pub(crate) mod requeue;
 pub(crate) mod restore;
@@ -40,7 +41,7 @@ mod unplaceable;
 mod why_queued;
 pub(crate) mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
@@ -99,6 +100,8 @@ pub struct Engine {
     dispatch_due: bool,
     /// Time at which to check again for `requeue-now` tasks on nodes that are not members but may still be running.
     requeue_due: Option<Instant>,
+    /// The held locks of jobs and schedules that have been removed; see [`renames`].
+    removed_keys: BTreeSet<String>,
     rng: StdRng,
 }
 
@@ -125,6 +128,7 @@ impl Engine {
             waiting: Waiting::default(),
             rates: Box::default(),
             jobs: BTreeMap::new(),
+            removed_keys: BTreeSet::new(),
             cursor: EventCursor::default(),
             hook_slots: Box::default(),
             measured: None,

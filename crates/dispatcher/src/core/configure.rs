@@ -104,7 +104,7 @@ impl Core {
         if bytes > self.engine.definition_room(room) {
             examined.refusals.push(log_full().message);
         }
-        examined.notes.extend(runs::removal_notes(&self.engine, &workload.jobs));
+        examined.notes.extend(self.engine.rename_notes(workload));
         examined.refusals.extend(self.too_many(workload));
         for kind in workload.quotas.keys() {
             if let Some(kinds) = self.engine.fleet().kinds_without(kind) {
@@ -198,7 +198,7 @@ impl Core {
         self.check_workload_level(&workload)?;
         self.schedules.remove_schedules_except(&mut self.engine.control(), &workload.schedules);
         let (mut problems, mut changed) =
-            (self.runs.configure_jobs(&mut self.engine.control(), workload.jobs, room), 0);
+            (runs::configure_jobs(&mut self.engine.control(), workload.jobs, room), 0);
         self.notices.configure_routes(&mut self.engine.control(), workload.routes);
         for (name, planned) in workload.schedules {
             if changed == CHANGED_MAX || problems.len() >= PROBLEMS_MAX {

@@ -15,7 +15,8 @@ use serde::Serialize;
 use task_store::{Database, Owner, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
-use super::locks::concurrency_key;
+use super::locks::{concurrency_key, lock_key};
+use super::renames::added_entry;
 use super::results::TAIL;
 
 /// A controller's access to the engine: all queries, and only the changes that this type defines.
@@ -86,13 +87,19 @@ impl Control<'_> {
     pub fn set_job(&mut self, name: JobName, job: Option<Job>) {
         self.recheck_lock(&concurrency_key(&name));
         if let Some(job) = job {
+            if !self.jobs.contains_key(&name) {
+                let added_ms = self.db.wall_ms().max(self.db.newest_ms());
+                self.put_entry(Owner::Jobs, &added_entry(&name), &added_ms);
+            }
             self.put_entry(Owner::Jobs, name.as_str(), &job);
             let bytes = Database::entry_bytes(&job);
             self.0.jobs.insert(name, (job, bytes));
         } else {
             self.remove_entry(Owner::Jobs, name.as_str());
             self.remove_entry(Owner::JobResults, name.as_str());
+            self.remove_entry(Owner::Jobs, &added_entry(&name));
             self.0.jobs.remove(&name);
+            self.0.track_removal(concurrency_key(&name));
         }
     }
 
@@ -108,12 +115,15 @@ impl Control<'_> {
 
     /// Deletes the record of a schedule.
     pub fn remove_schedule(&mut self, key: u128) {
+        if let Some(lock) = self.db.schedule_at(key).map(|schedule| lock_key(schedule.name())) {
+            self.0.track_removal(lock);
+        }
         self.0.db.remove_schedule(key);
     }
 
     /// Makes the tasks that wait for a lock check it again, because its rules have changed.
     pub fn recheck_lock(&mut self, key: &str) {
-        self.0.recheck_lock(key);
+        self.0.recheck_definition(key);
     }
 
     /// Appends an event for other controllers to the stream.

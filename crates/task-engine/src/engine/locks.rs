@@ -4,10 +4,10 @@
 //! runs. Only tasks of a schedule that forbids overlaps wait for that lock. It follows from the task's origin and is not stored.
 
 use proto::AttemptId;
-use proto::job::{Job, JobName};
-use proto::schedule::{Overlap, ScheduleName};
+use proto::job::JobName;
+use proto::schedule::{Overlap, ScheduleName, ScheduleSpec};
 use proto::task::Limit;
-use task_store::{Task, TaskEvent};
+use task_store::{Schedule, Task, TaskEvent};
 
 use super::Engine;
 use super::unique::unique_lock_key;
@@ -17,15 +17,16 @@ const JOB_KEY_PREFIX: &str = "\u{1}job ";
 impl Engine {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
     pub fn overlap_lock(&self, task: &Task) -> Option<Limit> {
-        let schedule = self.db.schedule(&task.spec.origin.as_deref()?.schedule)?;
-        // The runs of a `@reboot` schedule are on different nodes.
-        let is_reboot = || schedule.spec.cron.trim().eq_ignore_ascii_case("@reboot");
-        if schedule.spec.overlap != Overlap::Forbid || is_fresh_trigger(task) || is_reboot() {
-            return None;
-        }
-        let key = schedule_lock_key(task)?;
-        let held = self.waiting.holders(&key).next().is_some();
-        held.then_some(Limit { key, max: 1 })
+        let name = &task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?.schedule;
+        let forbids = |it: &&Schedule| it.spec.overlap == Overlap::Forbid && !is_reboot(&it.spec);
+        let own = self.db.schedule(name).filter(forbids).and_then(|_| self.held(lock_key(name)));
+        own.or_else(|| self.renamed_schedule_lock(task))
+    }
+
+    /// Returns the lock with this key if it has a holder.
+    pub(super) fn held(&self, key: String) -> Option<Limit> {
+        let is_held = self.waiting.holders(&key).next().is_some();
+        is_held.then_some(Limit { key, max: 1 })
     }
 
     /// Returns the first lock or limit that is used up; none if all have room.
@@ -42,6 +43,7 @@ impl Engine {
         for key in &keys {
             self.waiting.hold(key, attempt);
         }
+        self.track_removed_keys(attempt.task);
         keys
     }
 
@@ -49,6 +51,9 @@ impl Engine {
     pub(super) fn release_locks(&mut self, attempt: AttemptId, keys: &[String]) {
         for key in keys {
             self.waiting.release(key, attempt);
+            if self.removed_keys.contains(key) && self.waiting.holders(key).len() == 0 {
+                self.removed_keys.remove(key);
+            }
             self.recheck_lock(key);
         }
     }
@@ -63,18 +68,13 @@ impl Engine {
     /// Returns the locks and limits of a whole run. Those of a task on all nodes apply to each node instead.
     fn run_limits(&self, task: &Task) -> Vec<Limit> {
         let Some(name) = &task.spec.rules().job else { return Vec::new() };
-        let mut limits = task.spec.rules().limits.clone();
-        if let Some((job, _)) = self.jobs.get(name) {
-            // The limit protects a resource, so the current definition applies and not the run's own.
-            limits.push(concurrency_limit(name, job));
-        } else {
-            // The job was removed or renamed. The new name comes first, so that old and new runs wait in one queue.
-            let own = self.definition(task.id()).unwrap_or_default().job;
-            let renamed = self.jobs().filter(|(_, job)| has_same_commands(job, &own));
-            limits.extend(renamed.map(|(name, job)| concurrency_limit(name, job)));
-            limits.push(concurrency_limit(name, &own));
-        }
-        limits
+        // The limit protects a resource, so the current definition applies. The run's own applies once the job has been removed.
+        let max = match self.jobs.get(name) {
+            Some((job, _)) => job.concurrency,
+            None => self.definition(task.id()).and_then(|own| own.job.concurrency),
+        };
+        let limit = Limit { key: concurrency_key(name), max: max.unwrap_or(u32::MAX) };
+        task.spec.rules().limits.iter().cloned().chain([limit]).collect()
     }
 
     /// Returns the keys of all locks that a run holds while it is active.
@@ -84,7 +84,10 @@ impl Engine {
 
     /// Returns the first lock or limit that keeps a queued run from starting.
     pub fn run_lock(&self, task: &Task) -> Option<Limit> {
-        self.exhausted(&self.run_limits(task)).cloned().or_else(|| self.overlap_lock(task))
+        self.exhausted(&self.run_limits(task))
+            .cloned()
+            .or_else(|| self.renamed_job_lock(task))
+            .or_else(|| self.overlap_lock(task))
     }
 
     /// Makes the tasks and runs that wait for a lock check it again.
@@ -121,13 +124,7 @@ pub fn limited_job(key: &str) -> Option<&str> {
     key.strip_prefix(JOB_KEY_PREFIX)
 }
 
-fn concurrency_limit(name: &JobName, job: &Job) -> Limit {
-    Limit { key: concurrency_key(name), max: job.concurrency.unwrap_or(u32::MAX) }
-}
-
-/// Returns true if the steps of both jobs have the same kinds and payloads, which identifies a renamed job.
-fn has_same_commands(one: &Job, other: &Job) -> bool {
-    let mut pairs = one.steps.iter().zip(&other.steps);
-    one.steps.len() == other.steps.len()
-        && pairs.all(|(a, b)| a.task.kind == b.task.kind && a.task.payload == b.task.payload)
+/// Returns true for a `@reboot` schedule, whose runs are on different nodes and therefore never wait for each other.
+pub(super) fn is_reboot(spec: &ScheduleSpec) -> bool {
+    spec.cron.trim().eq_ignore_ascii_case("@reboot")
 }

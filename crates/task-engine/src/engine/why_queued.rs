@@ -178,7 +178,11 @@ impl Engine {
         if let Some(reason) = self.why_not_unique(task).or_else(|| self.why_rate_limited(now, task)) {
             return Some(reason);
         }
-        let other = self.waiting.holders(&self.overlap_lock(task)?.key).next()?;
+        let lock = self.overlap_lock(task)?;
+        if let Some(reason) = self.why_renamed(task, &lock) {
+            return Some(reason);
+        }
+        let other = self.waiting.holders(&lock.key).next()?;
         Some((
             format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
             Some(format!("taskd task why {}", other.task)),

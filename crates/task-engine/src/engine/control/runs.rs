@@ -49,6 +49,7 @@ impl Control<'_> {
     pub fn claim_run(&mut self, now: Now, id: TaskId, deadline: Option<Instant>) -> RunClaim {
         let keys = self.db.get(id).map(|task| self.run_keys(task)).unwrap_or_default();
         keys.iter().for_each(|key| self.0.waiting.hold(key, lock_holder(id)));
+        self.0.track_removed_keys(id);
         if let Some(at) = deadline {
             self.0.waiting.set_timer(at, Timer::RunTimeout(id));
         }
@@ -57,16 +58,6 @@ impl Control<'_> {
             self.0.cancel_steps(now, id);
         }
         RunClaim { id, keys, deadline }
-    }
-
-    /// Counts an active run toward the limits that a change of the jobs has added for it.
-    pub fn extend_claim(&mut self, claim: &mut RunClaim) {
-        for key in self.db.get(claim.id).map(|task| self.run_keys(task)).unwrap_or_default() {
-            if !claim.keys.contains(&key) {
-                self.0.waiting.hold(&key, lock_holder(claim.id));
-                claim.keys.push(key);
-            }
-        }
     }
 
     /// Finishes a run that has no unfinished steps.

@@ -2,7 +2,7 @@
 
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkOrder};
-use proto::config::{PlannedSchedule, Workload};
+use proto::config::PlannedSchedule;
 use proto::job::{Job, JobStep};
 use proto::operate::{OperateOrder, Said};
 use proto::schedule::{Overlap, ScheduleSpec};
@@ -81,32 +81,4 @@ fn a_retry_repeats_a_step_whose_result_found_no_room() {
     leader.retry(run);
     leader.exit("a", 0, Some(&result));
     assert_eq!((leader.names().as_str(), leader.core().engine.lost_results()), ("b", None));
-}
-
-#[test]
-fn a_removed_or_renamed_job_still_runs_one_at_a_time() {
-    for (is_renamed, fails_over) in [(false, false), (false, true), (true, false), (true, true)] {
-        let job = Job { steps: vec![step("a", &[])], concurrency: Some(1), ..Job::default() };
-        let mut leader = Leader::new(workload(job.clone()));
-        let mut runs = Vec::from_iter((0..3).map(|_| leader.submit(call())));
-        let mut next = Workload::default();
-        next.jobs.extend(is_renamed.then(|| ("k".parse().unwrap(), job)));
-        let notes = leader.core().examine_workload(&next, 1 << 30).unwrap().notes;
-        assert!(notes.iter().any(|note| note.contains("cancel --job j")), "{notes:?}");
-        leader.configure(next);
-        if is_renamed {
-            let mut spec = call();
-            spec.rules.get_or_insert_default().job = "k".parse().ok();
-            runs.push(leader.submit(spec));
-        }
-        for run in &runs {
-            if fails_over {
-                leader.fail_over();
-                leader.settle();
-            }
-            let running = runs.iter().filter(|id| leader.task(**id).state() == TaskState::Running);
-            assert_eq!(Vec::from_iter(running), [run], "{is_renamed} {fails_over}");
-            leader.exit(&leader.names(), 0, None);
-        }
-    }
 }

@@ -6,6 +6,7 @@ mod interactions;
 mod nodes;
 mod notices;
 mod prefixes;
+mod renames;
 mod views;
 
 use std::time::Duration;

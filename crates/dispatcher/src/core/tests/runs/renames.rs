@@ -1,0 +1,136 @@
+//! Renaming a job or schedule causes no overlap, even if its commands change too.
+
+use proto::TaskId;
+use proto::config::{PlannedSchedule, Workload};
+use proto::job::Job;
+use proto::schedule::{Overlap, ScheduleSpec};
+use proto::task::{AttemptEnd, TaskSpec, TaskState};
+
+use super::fixture::{Leader, call, command, step};
+
+/// Returns jobs with `concurrency = 1`, each with its own command.
+fn jobs(names: &[&str]) -> Workload {
+    let job = |name: &&str| {
+        let mut job = Job { steps: vec![step("a", &[])], concurrency: Some(1), ..Job::default() };
+        job.steps[0].task = command(&[name]);
+        (name.parse().unwrap(), job)
+    };
+    Workload { jobs: names.iter().map(job).collect(), ..Workload::default() }
+}
+
+fn schedules(names: &[&str], overlap: Overlap) -> Workload {
+    let schedule = |name: &&str| {
+        let spec = ScheduleSpec { overlap, ..ScheduleSpec::new("*/5 * * * * *", command(&[name])) };
+        (name.parse().unwrap(), PlannedSchedule { spec, paused: None })
+    };
+    Workload { schedules: names.iter().map(schedule).collect(), ..Workload::default() }
+}
+
+fn run_of(job: &str) -> TaskSpec {
+    let mut spec = call();
+    spec.rules.get_or_insert_default().job = job.parse().ok();
+    spec
+}
+
+/// Returns the running tasks other than steps.
+fn running(leader: &Leader) -> Vec<TaskId> {
+    let tasks = leader.cluster.core.db().iter().filter(|it| it.state() == TaskState::Running);
+    tasks.filter(|it| it.step_of().is_none()).map(|it| it.id()).collect()
+}
+
+fn finish_all(leader: &mut Leader, code: i32) {
+    for attempt in leader.running().into_values() {
+        leader.report(attempt, AttemptEnd::Exited { code }, None);
+    }
+    leader.settle();
+}
+
+fn notes(leader: &mut Leader, planned: &Workload) -> String {
+    leader.core().examine_workload(planned, 1 << 30).unwrap().notes.join("\n")
+}
+
+fn why(leader: &Leader, id: TaskId) -> String {
+    leader.cluster.core.why(leader.cluster.now(), leader.task(id), false).reason
+}
+
+#[test]
+fn a_removed_or_renamed_job_still_runs_one_at_a_time() {
+    let histories: [&[&[&str]]; 5] =
+        [&[&[]], &[&["k"]], &[&[], &["k"]], &[&["k"], &["l"]], &[&["k"], &["j"]]];
+    for (history, fails_over) in histories.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut leader = Leader::new(jobs(&["j"]));
+        let mut runs = Vec::from_iter((0..3).map(|_| leader.submit(call())));
+        for names in history {
+            leader.pass(500);
+            let notes = notes(&mut leader, &jobs(names));
+            assert!(notes.contains("taskd task cancel --job"), "{notes}");
+            assert_eq!(notes.contains("wait for them"), !names.is_empty(), "{notes}");
+            leader.configure(jobs(names));
+            leader.pass(500);
+            runs.extend(names.iter().map(|name| leader.submit(run_of(name))));
+        }
+        while !runs.is_empty() {
+            if fails_over {
+                leader.fail_over();
+                leader.settle();
+            }
+            let started = running(&leader);
+            assert_eq!(started.len(), 1, "{history:?} {fails_over}");
+            runs.retain(|run| *run != started[0]);
+            finish_all(&mut leader, 0);
+        }
+    }
+}
+
+#[test]
+fn a_removed_job_delays_only_newer_jobs_with_a_limit() {
+    let mut leader = Leader::new(jobs(&["j", "older"]));
+    leader.pass(500);
+    leader.submit(call());
+    let mut planned = jobs(&["newer", "older"]);
+    assert!(notes(&mut leader, &planned).contains("the runs of newer wait"));
+    leader.configure(planned.clone());
+    let [newer, older] = ["newer", "older"].map(|name| leader.submit(run_of(name)));
+    assert_eq!([newer, older].map(|id| leader.task(id).state()), [TaskState::Queued, TaskState::Running]);
+    assert!(why(&leader, newer).contains("of job j is running"), "{}", why(&leader, newer));
+    planned.jobs.values_mut().for_each(|job| job.concurrency = None);
+    leader.configure(planned);
+    assert_eq!(running(&leader).len(), 3);
+}
+
+#[test]
+fn a_renamed_schedule_waits_for_its_earlier_run() {
+    for (overlap, fails_over) in
+        [(Overlap::Forbid, false), (Overlap::Forbid, true), (Overlap::Replace, false)]
+    {
+        let mut leader = Leader::new(schedules(&["s"], overlap));
+        leader.pass(5_000);
+        let old = running(&leader);
+        let planned = schedules(&["t", "u"], overlap);
+        assert!(notes(&mut leader, &planned).contains("the runs of t, u wait"));
+        leader.configure(planned);
+        if fails_over {
+            leader.fail_over();
+        }
+        leader.pass(11_000);
+        assert_eq!((old.len(), running(&leader)), (1, old.clone()), "{overlap:?}");
+        let waiting = leader.core().db().unfinished_run(&"t".parse().unwrap()).unwrap();
+        assert!(why(&leader, waiting).contains("of schedule s is running"), "{}", why(&leader, waiting));
+        finish_all(&mut leader, 1);
+        let new = running(&leader);
+        assert_eq!(new.len(), 2, "both successors start");
+        leader.retry(old[0]);
+        assert_eq!(running(&leader), new, "a retry under the old name waits too");
+        finish_all(&mut leader, 0);
+        assert_eq!(running(&leader), old);
+    }
+}
+
+#[test]
+fn a_removed_schedule_delays_no_schedule_that_allows_overlaps() {
+    let mut leader = Leader::new(schedules(&["s"], Overlap::Forbid));
+    leader.pass(5_000);
+    leader.configure(schedules(&["t"], Overlap::Allow));
+    leader.pass(5_000);
+    assert_eq!(running(&leader).len(), 2);
+}
