@@ -12,6 +12,7 @@
 //! | `principal` | [`Principal`]: an entry of the rules, such as `user:ada` or `group:ops` |
 //! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit, and the jobs that it can start |
 //! | `rules` | [`Rules`]: reads `access.toml`, and answers with a role |
+//! | `relay` | [`Relay`]: local proxies, whose clients must not get the access of their users |
 //! | `values` | parses the values in that file |
 //! | `token` | bearer tokens, which prove a caller from wherever |
 //!
@@ -21,6 +22,7 @@ mod caller;
 mod grants;
 mod owner;
 mod principal;
+mod relay;
 mod role;
 mod rules;
 mod token;
@@ -30,6 +32,7 @@ pub use caller::{Caller, User, own_user};
 pub use grants::{Grants, Patterns};
 pub use owner::{Opener, inode, opener};
 pub use principal::{NoPrincipal, Principal};
+pub use relay::{ProxyUser, Relay, is_from_proxy_service};
 pub use role::Role;
 pub use rules::{AccessError, Rules};
 pub use token::{BadToken, new_token};

@@ -9,13 +9,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, Nla as _};
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{
     AF_INET, AF_INET6, IPPROTO_TCP, TCP_CLOSE_WAIT, TCP_CLOSING, TCP_ESTABLISHED, TCP_FIN_WAIT1,
     TCP_FIN_WAIT2, TCP_LAST_ACK,
 };
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{
@@ -46,15 +46,26 @@ pub enum Opener {
 /// # Errors
 /// The kernel does not answer such questions. Treat the caller as [`Opener::Unknown`] then.
 pub fn opener(local: SocketAddr, remote: SocketAddr, inode: u64) -> io::Result<Opener> {
-    let theirs = find(remote, local)?;
+    let theirs = find(remote, local)?.map(|found| found.header);
     if let Some(theirs) = theirs.filter(|theirs| theirs.inode != 0 && CONNECTED.contains(&theirs.state)) {
         // If this connection were over, another process could have got its port, and the answer would be about that one.
         let ours = find(local, remote)?;
-        let alive = ours.is_some_and(|ours| u64::from(ours.inode) == inode & u64::from(u32::MAX));
+        let alive = ours.is_some_and(|ours| u64::from(ours.header.inode) == inode & u64::from(u32::MAX));
         return Ok(if alive { Opener::User(theirs.uid) } else { Opener::Unknown });
     }
     // Somebody on this machine could send a request and close the connection before the question above.
     Ok(if is_own(remote.ip().to_canonical())? { Opener::Unknown } else { Opener::Elsewhere })
+}
+
+/// Returns the ID of the control group in which the other end of a local connection was created. The ID is the inode number of the
+/// group's directory. Kernels before 5.8 do not report it.
+pub(crate) fn control_group(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    const INET_DIAG_CGROUP_ID: u16 = 21;
+    let (found, mut id) = (find(remote, local).ok()??, [0; 8]);
+    let attribute =
+        found.nlas.iter().find(|it| it.kind() == INET_DIAG_CGROUP_ID && it.value_len() == id.len())?;
+    attribute.emit_value(&mut id);
+    Some(u64::from_ne_bytes(id))
 }
 
 /// Returns the inode of a socket, for [`opener`].
@@ -70,7 +81,7 @@ const CONNECTED: [u8; 6] =
     [TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_FIN_WAIT2, TCP_CLOSE_WAIT, TCP_LAST_ACK, TCP_CLOSING];
 
 /// Returns the socket at `near` that is connected to `far`. `None` if this network namespace has no such socket.
-fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponseHeader>> {
+fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponse>> {
     let (source, destination) = (near.ip().to_canonical(), far.ip().to_canonical());
     let interface_id = match near {
         SocketAddr::V6(near) => near.scope_id(),
@@ -94,7 +105,7 @@ fn find(near: SocketAddr, far: SocketAddr) -> io::Result<Option<InetResponseHead
         NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => {
             let id = &found.header.socket_id;
             let asked = id.source_port == near.port() && id.destination_port == far.port();
-            Ok(asked.then_some(found.header))
+            Ok(asked.then_some(*found))
         }
         NetlinkPayload::Error(error) => {
             let error = error.to_io();

@@ -196,7 +196,7 @@ impl Rules {
     }
 
     /// Returns true if an entry other than `user:*` gives `caller` a role or a grant.
-    pub fn names(&self, caller: &Caller) -> bool {
+    pub(crate) fn names(&self, caller: &Caller) -> bool {
         let roles = [&self.operator, &self.submitter, &self.reader].into_iter().flatten();
         roles.chain(self.grants.keys()).any(|entry| *entry != Principal::Everybody && entry.matches(caller))
     }

@@ -291,7 +291,7 @@ impl web::Backend for Node {
         false
     }
 
-    fn enter(&self, _: Option<String>) -> BoxFuture<'_, Result<web::Session, BadToken>> {
+    fn enter(&self, _: Option<String>, _: web::Proxied) -> BoxFuture<'_, Result<web::Session, BadToken>> {
         let node = self.clone();
         let api = ApiClient::from(web::Calls::new(move |_, request| {
             let error = ApiError::new(ApiErrorKind::NoLeader, "recorded");

@@ -115,9 +115,10 @@ async fn look(settings: &Settings) -> (Report, Own) {
         within(check, move || if is_possible { examine(&own, &settings) } else { Report::default() })
     };
     let is_known = settings.is_known();
-    let (data, access, running, credentials, certificate) = tokio::join!(
+    let (data, access, relays, running, credentials, certificate) = tokio::join!(
         run("data directory", |own, _| own.data(), true),
         run(judge::permissions::CHECK, Own::access, true),
+        run(judge::relays::CHECK, Own::relays, true),
         run(judge::running::CHECK, Own::running, is_known),
         run("credentials", |_, settings| read_credentials(&settings.config.coordination), is_known),
         run("certificate", |_, settings| read_certificate(&settings.config.tls), is_known),
@@ -139,7 +140,7 @@ async fn look(settings: &Settings) -> (Report, Own) {
         parts.push(judge::addresses::addresses(&config.vip, &network, &right));
     }
     parts.extend(is_known.then(|| judge::access::access(settings, own.directory.as_ref())));
-    parts.extend([access, credentials, certificate]);
+    parts.extend([access, relays, credentials, certificate]);
     (Report::all(parts), own)
 }
 

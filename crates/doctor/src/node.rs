@@ -9,7 +9,7 @@ use node_config::{Applied, Config};
 use crate::facts::daemon::{self, Daemon};
 use crate::facts::directory::{self, Directory};
 use crate::facts::unit::{self, Unit};
-use crate::facts::{permissions, users};
+use crate::facts::{permissions, relays, users};
 use crate::judge;
 use crate::judge::exec::TaskUser;
 use crate::judge::permissions::Users;
@@ -98,6 +98,33 @@ impl Own {
             judge::exec::users(&task_users, node, has_submitters),
             judge::permissions::permissions(&permissions::read(paths), Users { node, tasks: &tasks }),
         ])
+    }
+
+    /// Examines the local proxies, unless the node is open to everyone.
+    pub(crate) fn relays(&self, settings: &Settings) -> Report {
+        let (config, access) = (&settings.config, &settings.config.access);
+        let is_private =
+            access.open.map_or(self.directory.as_ref().is_some_and(|it| it.is_private), |open| !open);
+        let rules = match &access.file {
+            Some(file) => Rules::load(file).ok(),
+            None => is_private.then(|| Rules::private(self.user().map_or(0, |(uid, _)| uid))),
+        };
+        let Some(rules) = rules else { return Report::default() };
+        let found = relays::read();
+        if settings.is_known() {
+            return judge::relays::relays(&found, config, &rules);
+        }
+        // A node that was started with flags uses the default ports, unless a flag has changed them.
+        let mut assumed = config.clone();
+        assumed.http.listen = Some(format!("127.0.0.1:{}", node_config::HTTP_PORT));
+        assumed.node.socket = Some("/taskd.sock".into());
+        let report = judge::relays::relays(&found, &assumed, &rules);
+        if report.findings.is_empty() && !found.is_empty() {
+            let reason =
+                "only the default ports were checked; specify the node configuration file with --config FILE";
+            return Report::unchecked(judge::relays::CHECK, reason);
+        }
+        report
     }
 
     /// Returns the user that commands run as by default, if it is known.

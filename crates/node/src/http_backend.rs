@@ -8,6 +8,7 @@ use client::net::Origin;
 use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
+use tokio::sync::OnceCell;
 use web::{Backend, Calls, Check, Proxied, Session};
 
 use crate::api_server::ApiServer;
@@ -35,6 +36,10 @@ pub(crate) struct HttpConnection {
     encrypted: bool,
     /// Origin of the connection, for records.
     from: String,
+    /// Whether the opener runs a proxy. One check suffices, because a proxy exists before its connections.
+    runs_proxy: OnceCell<bool>,
+    /// The evidence of forwarding that applies to every request.
+    proxied: Proxied,
 }
 
 impl HttpConnection {
@@ -44,7 +49,15 @@ impl HttpConnection {
             Origin::Unix { .. } => "http unix".to_owned(),
             Origin::Other => "http".to_owned(),
         };
-        Self { node, opener, origin, encrypted, from }
+        let proxied = match (opener, origin) {
+            (Opener::User(_), Origin::Tcp { local, remote, .. })
+                if access::is_from_proxy_service(local, remote) =>
+            {
+                Proxied::Likely
+            }
+            _ => Proxied::Unknown,
+        };
+        Self { node, opener, origin, encrypted, from, proxied, runs_proxy: OnceCell::new() }
     }
 }
 
@@ -74,10 +87,14 @@ impl Backend for HttpConnection {
 
     fn check_proxy(&self, proxied: Proxied, has_token: bool) -> BoxFuture<'_, Result<(), String>> {
         let gate = &self.node.gate;
-        Box::pin(proxy::check(gate, proxied, has_token, gate.caller(self.opener, self.origin)))
+        let runs_proxy =
+            move |user| async move { *self.runs_proxy.get_or_init(|| proxy::runs_proxy(user)).await };
+        Box::pin(proxy::check(gate, proxied.max(self.proxied), has_token, async move {
+            proxy::is_proxy(gate, &gate.caller(self.opener, self.origin).await, runs_proxy).await
+        }))
     }
 
-    fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
+    fn enter(&self, token: Option<String>, proxied: Proxied) -> BoxFuture<'_, Result<Session, BadToken>> {
         Box::pin(async move {
             let NodeParts { api, gate, encryption, .. } = &self.node;
             let now_ms = api.options.clock.wall().0;
@@ -87,7 +104,11 @@ impl Backend for HttpConnection {
                     (caller, Hop::Token(Bearer { secret, clock: Arc::clone(&api.options.clock) }))
                 }
                 _ => {
-                    let caller = gate.caller(self.opener, self.origin).await;
+                    // An open node accepts forwarded requests, and treats them like those from other machines.
+                    let caller = match gate.caller(self.opener, self.origin).await {
+                        Caller::User(_) if proxied.max(self.proxied) != Proxied::Unknown => Caller::Unknown,
+                        caller => caller,
+                    };
                     let is_known = matches!(caller, Caller::User(_)) || encryption.trusts_http_callers();
                     let hop = if is_known { Hop::of(self.origin) } else { Hop::Stranger };
                     (caller, hop)

@@ -33,8 +33,9 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the API as the sender of a request may use it: whoever has `token`, otherwise whoever has opened the connection.
-    fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>>;
+    /// Returns the API with the rights of the `token`, or else of the user that has opened the connection. A forwarded request never
+    /// has that user's identity.
+    fn enter(&self, token: Option<String>, proxied: Proxied) -> BoxFuture<'_, Result<Session, BadToken>>;
 }
 
 /// Questions of load balancers, supervisors and schedulers.

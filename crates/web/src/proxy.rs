@@ -1,17 +1,29 @@
 //! Recognizes requests that a reverse proxy has forwarded. The headers need no trust, because they can only reduce access.
 
 use axum::http::request::Parts;
-use axum::http::{Version, header};
+use axum::http::{HeaderName, Version, header};
 
 /// The header with which a proxy makes its clients authenticate. Its value is ignored.
 const REQUIRE_TOKEN: &str = "taskd-require-token";
 
-/// Headers that proxies commonly add.
-const FORWARDING: [&str; 6] =
-    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
+/// The beginnings of the names of headers that proxies add.
+const FORWARDING: [&str; 12] = [
+    "cdn-loop",
+    "cf-connecting-ip",
+    "forwarded",
+    "tailscale-",
+    "true-client-ip",
+    "via",
+    "x-client-ip",
+    "x-envoy-",
+    "x-forwarded",
+    "x-original-",
+    "x-real-ip",
+    "x-varnish",
+];
 
-/// The evidence that a proxy has forwarded a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The evidence that a proxy has forwarded a request, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Proxied {
     /// The request looks like a direct one.
     Unknown,
@@ -23,12 +35,14 @@ pub enum Proxied {
 
 impl Proxied {
     pub(crate) fn of(Parts { headers, version, .. }: &Parts) -> Self {
-        // By default, nginx adds no header except this one, which is redundant in HTTP/1.0.
+        // Before version 1.29.7, nginx adds no header except this one, which is redundant in HTTP/1.0.
         let is_nginx = *version == Version::HTTP_10
             && headers.get(header::CONNECTION).is_some_and(|value| value == "close");
+        let is_forwarding =
+            |name: &HeaderName| FORWARDING.iter().any(|start| name.as_str().starts_with(start));
         if headers.contains_key(REQUIRE_TOKEN) {
             Self::Declared
-        } else if is_nginx || FORWARDING.iter().any(|name| headers.contains_key(*name)) {
+        } else if is_nginx || headers.keys().any(is_forwarding) {
             Self::Likely
         } else {
             Self::Unknown

@@ -120,7 +120,7 @@ impl Backend for Node {
         self.encrypted
     }
 
-    fn enter(&self, token: Option<String>) -> BoxFuture<'_, Result<Session, BadToken>> {
+    fn enter(&self, token: Option<String>, _: crate::Proxied) -> BoxFuture<'_, Result<Session, BadToken>> {
         let (asked, output) = (Arc::clone(&self.asked), self.output.clone());
         let calls = Calls::new(move |_, request| {
             let asked = Arc::clone(&asked);

@@ -72,9 +72,10 @@ impl FromRequestParts<()> for Visitor {
             return Ok(known.clone());
         }
         let (backend, token) = (&Site::of(parts)?.backend, token(&parts.headers));
-        let checked = backend.check_proxy(Proxied::of(parts), token.is_some()).await;
+        let proxied = Proxied::of(parts);
+        let checked = backend.check_proxy(proxied, token.is_some()).await;
         checked.map_err(|detail| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", detail))?;
-        let visitor = Self(backend.enter(token).await?);
+        let visitor = Self(backend.enter(token, proxied).await?);
         parts.extensions.insert(visitor.clone());
         Ok(visitor)
     }

@@ -8,6 +8,7 @@ pub(crate) mod directory;
 pub(crate) mod network;
 pub(crate) mod packages;
 pub(crate) mod permissions;
+pub(crate) mod relays;
 pub(crate) mod secure_port;
 pub(crate) mod sync;
 pub(crate) mod unit;

@@ -11,6 +11,7 @@ pub(crate) mod exec;
 pub(crate) mod limits;
 pub(crate) mod packages;
 pub(crate) mod permissions;
+pub(crate) mod relays;
 pub(crate) mod running;
 pub(crate) mod server;
 pub(crate) mod unit;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use access::{AccessError, BadToken, Caller, Grants, Opener, Role, Rules, User};
+use access::{AccessError, BadToken, Caller, Grants, Opener, ProxyUser, Role, Rules, User};
 use client::net::{Origin, Peer};
 use clock::LogLimiter;
 use lifecycle::Mutex;
@@ -136,12 +136,12 @@ impl Gate {
         }
     }
 
-    /// Returns true if the rules give the caller access by its name or group.
-    pub(super) fn names(&self, caller: &Caller) -> bool {
+    /// Returns the condition under which a user's HTTP requests count as forwarded.
+    pub(super) fn proxy_user(&self, user: &User) -> ProxyUser {
         match &*self.mode() {
-            Mode::Open => false,
-            Mode::Private => self.private.names(caller),
-            Mode::File(_, rules) => rules.names(caller),
+            Mode::Open => ProxyUser::Never,
+            Mode::Private => ProxyUser::of(user, &self.private),
+            Mode::File(_, rules) => ProxyUser::of(user, rules),
         }
     }
 

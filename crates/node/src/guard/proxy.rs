@@ -1,14 +1,16 @@
-//! Keeps the clients of a reverse proxy from obtaining the access of the local user that runs it.
+//! Keeps the clients of a reverse proxy from obtaining the identity of the local user that runs it.
 
-use access::Caller;
+use std::time::Duration;
+
+use access::{Caller, ProxyUser, Relay};
 use web::Proxied;
 
 use super::gate::{Gate, Mode};
 
-/// Accounts that run only proxies. HAProxy adds nothing to a request by default, so only its account reveals it.
-const PROXY_USERS: [&str; 5] = ["caddy", "envoy", "haproxy", "nginx", "traefik"];
+/// The time limit for listing a user's processes, which normally takes a few milliseconds.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks an HTTP request. `opener` resolves to the caller that opened the connection.
+/// Checks an HTTP request. `is_from_proxy` resolves to the result of [`is_proxy`] for its connection.
 ///
 /// # Errors
 /// The request needs a token that it lacks, or that the node cannot verify.
@@ -16,73 +18,81 @@ pub(crate) async fn check(
     gate: &Gate,
     proxied: Proxied,
     has_token: bool,
-    opener: impl Future<Output = Caller>,
+    is_from_proxy: impl Future<Output = bool>,
 ) -> Result<(), String> {
     let is_open = *gate.mode() == Mode::Open;
-    match proxied {
+    let message = match proxied {
         Proxied::Declared if is_open => {
-            Err("the proxy requires a bearer token, but this node cannot verify tokens; set access.file"
-                .to_owned())
+            "the proxy requires a bearer token, but this node cannot verify tokens; set access.file"
         }
-        _ if is_open || has_token => Ok(()),
-        _ if proxied != Proxied::Declared && may_act_as(gate, &opener.await, proxied) => Ok(()),
-        _ => {
-            Err("a request through a proxy requires a bearer token; create one with taskd token new"
-                .to_owned())
+        _ if is_open || has_token => return Ok(()),
+        Proxied::Declared | Proxied::Likely => {
+            "a request through a proxy requires a bearer token; create one with taskd token new"
         }
+        Proxied::Unknown if is_from_proxy.await => {
+            "the user that opened this connection runs a proxy, so its requests require a bearer token; create one \
+             with taskd token new"
+        }
+        Proxied::Unknown => return Ok(()),
+    };
+    Err(message.to_owned())
+}
+
+/// Returns true if all requests of a caller count as forwarded. `runs_proxy` resolves to the result of [`runs_proxy`].
+pub(crate) async fn is_proxy<F: Future<Output = bool>>(
+    gate: &Gate,
+    caller: &Caller,
+    runs_proxy: impl FnOnce(u32) -> F,
+) -> bool {
+    let Caller::User(user) = caller else { return false };
+    match gate.proxy_user(user) {
+        ProxyUser::Always => true,
+        ProxyUser::WhileProxyRuns => runs_proxy(user.id).await,
+        ProxyUser::Never => false,
     }
 }
 
-/// Returns true if a request without a token gets the access of the caller that opened the connection.
-fn may_act_as(gate: &Gate, caller: &Caller, proxied: Proxied) -> bool {
-    let Caller::User(user) = caller else { return true };
-    if proxied == Proxied::Unknown && user.name.as_deref().is_none_or(|name| !PROXY_USERS.contains(&name)) {
-        return true;
-    }
-    // The rules may name the user on purpose, for a proxy that authenticates its clients. They name root regardless of proxies.
-    let is_named = user.id != 0 && gate.names(caller);
-    if is_named && let Some(suppressed) = gate.warning_due() {
-        tracing::warn!(
-            suppressed,
-            "clients of a proxy have the access of {caller} without a token; configure the proxy to send the header \
-             Taskd-Require-Token, or a token of its own"
-        );
-    }
-    is_named
+/// Returns true if the user runs a proxy that adds nothing to requests, or if that cannot be determined in time.
+pub(crate) async fn runs_proxy(user: u32) -> bool {
+    let scan = tokio::task::spawn_blocking(move || Relay::running(Some(user)).any(|it| it.is_silent_proxy()));
+    !matches!(tokio::time::timeout(SCAN_TIMEOUT, scan).await, Ok(Ok(false)))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
-
     use access::{Rules, User};
 
     use super::*;
     use crate::config::Config;
 
     #[tokio::test]
-    async fn only_a_named_user_lends_its_access_and_only_to_an_undeclared_proxy() {
+    async fn no_recognized_proxy_lends_its_access() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "operator = ['user:root']\nreader = ['user:*', 'user:sso']").unwrap();
+        let rules = "operator = ['user:root', 'user:app', 'user:nginx']\nreader = ['user:*']";
+        std::fs::write(&file, rules).unwrap();
         let mode = Mode::File(file.path().to_owned(), Box::new(Rules::load(file.path()).unwrap()));
         let gate = Gate::new(mode.clone(), &Config::new("n1".parse().unwrap(), "zk:2181")).await;
-        for (mode, id, name, has_token, expected) in [
-            (&mode, 0, "root", false, [true, false, false]),
-            (&mode, 7, "www-data", false, [true, false, false]),
-            (&mode, 7, "haproxy", false, [false; 3]),
-            (&mode, 7, "haproxy", true, [true; 3]),
-            (&mode, 7, "sso", false, [true, true, false]),
-            (&Mode::Private, 7, "www-data", false, [true, false, false]),
-            (&Mode::Open, 7, "haproxy", false, [true, true, false]),
-            (&Mode::Open, 7, "haproxy", true, [true, true, false]),
+        for (mode, id, name, runs_proxy, has_token, expected) in [
+            (&mode, 0, "root", true, false, [true, false, false]),
+            (&mode, 7, "app", true, false, [true, false, false]),
+            (&mode, 7, "www-data", false, false, [true, false, false]),
+            (&mode, 7, "www-data", true, false, [false; 3]),
+            (&mode, 7, "haproxy", false, false, [false; 3]),
+            (&mode, 7, "nginx", false, false, [false; 3]),
+            (&mode, 7, "haproxy", true, true, [true; 3]),
+            (&Mode::Private, 7, "www-data", false, false, [true, false, false]),
+            (&Mode::Private, 7, "www-data", true, false, [false; 3]),
+            (&Mode::Open, 7, "haproxy", true, false, [true, true, false]),
+            (&Mode::Open, 7, "haproxy", true, true, [true, true, false]),
         ] {
             gate.set(mode.clone());
             let caller = Caller::User(User { name: Some(name.to_owned()), ..User::unnamed(id) });
             for (proxied, passes) in
                 [Proxied::Unknown, Proxied::Likely, Proxied::Declared].into_iter().zip(expected)
             {
-                let checked = check(&gate, proxied, has_token, ready(caller.clone())).await;
-                assert_eq!(checked.is_ok(), passes, "{name} {proxied:?} {has_token} {mode:?}");
+                let is_from_proxy = is_proxy(&gate, &caller, |_| std::future::ready(runs_proxy));
+                let checked = check(&gate, proxied, has_token, is_from_proxy).await;
+                assert_eq!(checked.is_ok(), passes, "{name} {proxied:?} {runs_proxy} {has_token} {mode:?}");
             }
         }
     }

@@ -97,7 +97,7 @@ async fn login(
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
         return Err(Problem::invalid("malformed token: create a token with taskd token new"));
     }
-    site.backend.enter(Some(token.to_owned())).await?;
+    site.backend.enter(Some(token.to_owned()), crate::Proxied::Unknown).await?;
     cookie(&format!("{COOKIE}={token}"), is_https(&site, &headers))
 }
 

@@ -1,6 +1,9 @@
 //! How a node was started, and reloaded, decides who may use it.
 
 use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::Stdio;
 
 use serde_json::Value;
 
@@ -114,10 +117,62 @@ async fn a_request_through_a_proxy_needs_a_token() {
         ("Accept: */*", 200),
         ("Taskd-Require-Token: 1", 401),
         ("X-Forwarded-For: 192.0.2.7", 401),
+        ("X-Forwarded-Port: 443", 401),
         ("Connection: close", 401),
     ] {
         for (request, status) in [("GET /v1/tasks", status), ("GET /metrics", status), ("GET /livez", 200)] {
             assert_eq!(ask_with(&http, request, &[header], "").await.status, status, "{request} {header}");
         }
+    }
+}
+
+/// The relay is a copy of `cat` under a proxy's name, and the requests come from threads of its user.
+#[tokio::test]
+async fn a_proxy_without_headers_is_rejected_or_reported() {
+    const MAN: u32 = 6;
+    let http = free_addresses(1).remove(0);
+    let (dir, _, taskd, node) = started(|config| config.set_quoted("http.listen", &http)).await;
+    let status = |user, header: &str| {
+        let request = || {
+            become_user(user);
+            let mut stream = std::net::TcpStream::connect(&http).unwrap();
+            stream.set_read_timeout(Some(SOON)).unwrap();
+            write!(stream, "GET /v1/tasks HTTP/1.1\r\nHost: localhost\r\n{header}\r\n").unwrap();
+            let mut line = [0; 12];
+            stream.read_exact(&mut line).unwrap();
+            String::from_utf8_lossy(&line[9..]).into_owned()
+        };
+        thread::scope(|scope| scope.spawn(request).join().unwrap())
+    };
+    assert_eq!(
+        [status(MAN, ""), status(DAEMON, ""), status(DAEMON, "Via: 1.1 a\r\n")],
+        ["200", "200", "401"]
+    );
+
+    let (program, file) = (dir.path().join("nginx"), dir.path().join("relay.conf"));
+    std::os::unix::fs::symlink("/bin/cat", &program).unwrap();
+    std::fs::write(&file, format!("proxy_pass http://{http}; # Taskd-Require-Token")).unwrap();
+    let relays = [MAN, DAEMON].map(|user| {
+        let mut command = Command::new(&program);
+        command.arg0("cat").arg("-").arg(&file).uid(user).stdin(Stdio::piped()).stdout(Stdio::null());
+        command.spawn().unwrap()
+    });
+    assert_eq!([status(MAN, ""), status(DAEMON, "")], ["401", "200"]);
+    let config = node.config_path().display().to_string();
+    let report = taskd.run(ROOT, &node.address, &["doctor", "--config", &config, "-o", "json"]).stdout;
+    assert_eq!(report.matches("proxy-lends-access").count(), 1, "{report}");
+    assert!(report.contains("runs as user:daemon"), "{report}");
+    for mut relay in relays {
+        relay.wait().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_open_node_does_not_attribute_a_forwarded_request_to_the_proxy() {
+    let http = free_addresses(1).remove(0);
+    let _cluster = Cluster::start_with(1, |config| config.set_quoted("http.listen", &http)).await;
+    for (header, who) in [("Accept: */*", "user:root"), ("Via: 1.1 a", "unknown")] {
+        let me = ask_with(&http, "GET /v1/me", &[header], "").await.json();
+        assert_eq!((&me["who"], &me["role"]), (&who.into(), &"operator".into()));
     }
 }
