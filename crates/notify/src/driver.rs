@@ -173,11 +173,14 @@ impl Driver {
             let link = target.link.as_deref().or(options.link.as_deref());
             let entries = vec![Entry::test(&name, link, now_ms)];
             let message = Message { cluster: options.cluster, target: &name, now_ms, entries };
-            let (summary, result) =
-                match transport::deliver(&target, options.secrets.as_deref(), &message).await {
-                    Ok(receipt) => (receipt.summary(), receipt.warning.map_or(Ok(receipt.response), Err)),
-                    Err(failure) => (Some(failure.summary), Err(failure.error)),
-                };
+            let (summary, result) = match transport::deliver(&target, options.secrets.as_deref(), &message)
+                .await
+            {
+                Ok(receipt) => {
+                    (Some(transport::RECIPIENTS_REFUSED), receipt.warning.map_or(Ok(receipt.response), Err))
+                }
+                Err(failure) => (Some(failure.summary), Err(failure.error)),
+            };
             // Waiting notices are retried, and their results take precedence.
             if *pending.borrow() == 0 {
                 status.send_modify(|status| status.summary = summary);

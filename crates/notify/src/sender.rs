@@ -114,7 +114,6 @@ impl Sender {
                 return self.report(failure.error, since_ms);
             }
         };
-        self.status.send_modify(|status| status.summary = receipt.summary());
         if batch.deferred().is_empty() {
             options.metrics.sent.of(&self.name).inc_by(message.events());
         }
@@ -122,6 +121,10 @@ impl Sender {
             return;
         }
         self.outbox.delivered(&batch, options.clock.now());
+        if receipt.warning.is_some() || !self.outbox.has_rejected() {
+            // Any error that remains after a delivery concerns recipients.
+            self.status.send_modify(|status| status.summary = Some(transport::RECIPIENTS_REFUSED));
+        }
         self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
         if batch.deferred().is_empty() || receipt.rejection.is_some() {
             self.rejection = receipt.rejection;
@@ -162,6 +165,7 @@ impl Sender {
             Err(_) => "timed out".to_owned(),
         };
         self.outbox.back_off(Cause::Unavailable(None), self.options.clock.now());
+        self.status.send_modify(|status| status.summary = Some("cannot record a delivery in the task log"));
         self.report(
             format!("cannot record a delivery in the task log: {error}"),
             self.options.clock.wall().0,

@@ -19,6 +19,9 @@ use crate::target::{Method, Target};
 /// The timeout of a whole delivery, including secrets and name resolution. It is shorter than that of `taskd notify test`.
 pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The [summary](Failure::summary) of a problem with some or all recipients of a mail.
+pub(crate) const RECIPIENTS_REFUSED: &str = "the mail server rejected or deferred a recipient";
+
 /// The result of a delivery that the receiver accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
@@ -30,13 +33,6 @@ pub(crate) struct Receipt {
     pub(crate) deferred: Vec<u32>,
     /// A description of the recipients that the mail server rejected permanently, if any.
     pub(crate) rejection: Option<String>,
-}
-
-impl Receipt {
-    /// Returns the counterpart of [`Failure::summary`] for the warning.
-    pub(crate) fn summary(&self) -> Option<&'static str> {
-        self.warning.as_ref().map(|_| "only some recipients were accepted")
-    }
 }
 
 /// The result of a failed delivery.

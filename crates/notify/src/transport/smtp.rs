@@ -60,7 +60,10 @@ pub(super) async fn send(
         }
         let from = MailFrom::new(Some(mail.from.email.clone()), Vec::new());
         connection.command(from).await.map_err(|error| Failure::mail(describe("MAIL FROM", &error)))?;
-        if add_recipients(&mut connection, mail, &mut refusals).await.map_err(Failure::mail)? {
+        if add_recipients(&mut connection, mail, &mut refusals)
+            .await
+            .map_err(Failure::unavailable(super::RECIPIENTS_REFUSED))?
+        {
             break connection;
         }
     };

@@ -159,7 +159,11 @@ async fn a_proxy_without_headers_is_rejected_or_reported() {
     });
     assert_eq!([status(MAN, ""), status(DAEMON, "")], ["401", "200"]);
     let config = node.config_path().display().to_string();
-    let report = taskd.run(ROOT, &node.address, &["doctor", "--config", &config, "-o", "json"]).stdout;
+    let report = until("doctor completes its checks", SOON, async || {
+        let report = taskd.run(ROOT, &node.address, &["doctor", "--config", &config, "-o", "json"]).stdout;
+        (!report.contains("timed out")).then_some(report)
+    })
+    .await;
     assert_eq!(report.matches("proxy-lends-access").count(), 1, "{report}");
     assert!(report.contains("runs as user:daemon"), "{report}");
     for mut relay in relays {

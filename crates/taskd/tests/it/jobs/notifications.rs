@@ -251,7 +251,7 @@ async fn a_bad_recipient_blocks_no_other_and_every_node_reports_the_target() {
                 let text = run_at(&node.address, command).await.stdout;
                 let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
                 assert!(!text.contains("typo@"), "{text}");
-                (text.contains(unmatched) && text.contains("only some recipients")).then_some(())
+                (text.contains(unmatched) && text.contains("deferred a recipient")).then_some(())
             })
             .await;
         }
@@ -310,7 +310,8 @@ async fn a_rejected_recipient_remains_noted_after_a_deferred_one_has_received_th
     assert!(message(&mails, 1).await.starts_with("RCPT TO:<grey@"));
     until("the rejection is noted", SOON, async || {
         let status = cluster.cli(&["cluster", "status", "-o", "json"]).await.stdout;
-        (status.contains("target mail: only some recipients") && status.contains("unknown user"))
+        let list = cluster.cli(&["notify", "list", "-o", "json"]).await.stdout;
+        (status.contains("target mail: the mail server rejected") && list.contains("unknown user"))
             .then_some(())
     })
     .await;
