@@ -42,7 +42,7 @@ pub(super) async fn run(
     let action = if retry.is_some() { BulkAction::Retry } else { BulkAction::Cancel };
     let order = BulkOrder { action, filter, expect: None, owner: None, as_of_ms: None };
     if order.filter.without_steps && !output.is_json() {
-        report_steps(client, &order).await;
+        report_steps(client, &order).await?;
     }
     let action = if action == BulkAction::Retry { GroupAction::Retry } else { GroupAction::Cancel };
     let send = async |order: &BulkOrder| {
@@ -55,18 +55,19 @@ pub(super) async fn run(
     count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send).await
 }
 
-/// Reports the steps that match the filter of a cancellation but are not selected. The request that follows reports any error.
-async fn report_steps(client: &Client, order: &BulkOrder) {
-    let Ok(selected) = client.bulk(order.clone()).await else { return };
+/// Reports the steps that match the filter of a cancellation but are not selected.
+async fn report_steps(client: &Client, order: &BulkOrder) -> Result<(), CallError> {
+    let selected = client.bulk(order.clone()).await?;
     let filter = ListFilter { without_steps: false, ..order.filter.clone() };
-    let all = client.bulk(BulkOrder { filter, as_of_ms: Some(selected.as_of_ms), ..order.clone() }).await;
-    let steps = all.map_or(0, |all| all.matched.saturating_sub(selected.matched));
+    let all = client.bulk(BulkOrder { filter, as_of_ms: Some(selected.as_of_ms), ..order.clone() }).await?;
+    let steps = all.matched.saturating_sub(selected.matched);
     if steps > 0 {
         output::say(&format!(
             "taskd: not selected: {} in runs; to cancel steps without their run, add --steps",
             tasks(steps)
         ));
     }
+    Ok(())
 }
 
 /// Counts the tasks, prompts for confirmation, and changes them.

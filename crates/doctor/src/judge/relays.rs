@@ -36,7 +36,7 @@ pub(crate) fn relays(relays: &[Configured], config: &Config, rules: &Rules) -> R
                 relay.pid,
                 endpoint.replacen(':', "port ", 1)
             ),
-            format!("its clients can obtain the access of {caller} without a token"),
+            format!("its clients have the access of {caller} without a token, unless their requests reveal the proxy"),
             "make the proxy send the header Taskd-Require-Token (see docs/reference/http.md), or run it as a user \
              that the access rules deny",
         ))
