@@ -49,6 +49,7 @@ impl Slot {
         Some(DeliveryError {
             checksum: self.target.route.delivery_checksum,
             message: shorten(status.error.as_deref()?),
+            summary: status.summary.clone(),
             since_ms: status.failing_since_ms,
             rejection: status.rejection.as_deref().map(shorten),
         })
@@ -59,7 +60,7 @@ impl Slot {
         if let Some(error) = error.filter(|error| error.checksum == self.target.route.delivery_checksum) {
             self.status.send_modify(|status| {
                 (status.error, status.failing_since_ms) = (Some(error.message), error.since_ms);
-                status.rejection = error.rejection;
+                (status.summary, status.rejection) = (error.summary, error.rejection);
             });
         }
     }
@@ -187,11 +188,12 @@ impl Driver {
     fn statuses(&self) -> Result<Vec<TargetStatus>, ApiError> {
         let status = |(name, slot): (&String, &Slot)| {
             let &TargetState { pending, discarded, discarded_ms, .. } = slot.stored.as_ref()?;
-            let Status { delivered_ms, error, failing_since_ms, .. } = slot.status.borrow().clone();
+            let Status { delivered_ms, error, summary, failing_since_ms, .. } = slot.status.borrow().clone();
             let conditions = Condition::of(&slot.target.route).map(|it| it.as_str().to_owned());
             Some(TargetStatus {
                 name: name.clone(),
                 method: slot.target.method.name().to_owned(),
+                error_summary: error.as_ref().and(summary),
                 events: slot.target.events.iter().map(ToString::to_string).chain(conditions).collect(),
                 pending,
                 delivered_ms,
@@ -224,12 +226,17 @@ impl Driver {
             let link = target.link.as_deref().or(options.link.as_deref());
             let entries = vec![Entry::test(&name, link, now_ms)];
             let message = Message { cluster: options.cluster, target: &name, now_ms, entries };
-            let result = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
-                Ok(receipt) => receipt.warning.map_or(Ok(receipt.response), Err),
-                Err(failure) => Err(failure.error),
+            let (summary, result) = match transport::deliver(&target, options.secrets.as_deref(), &message)
+                .await
+            {
+                Ok(receipt) => {
+                    (Some(transport::RECIPIENTS_REFUSED), receipt.warning.map_or(Ok(receipt.response), Err))
+                }
+                Err(failure) => (Some(failure.summary), Err(failure.error)),
             };
             // Waiting notices are retried, and their results take precedence.
             if *pending.borrow() == 0 {
+                status.send_modify(|status| status.summary = summary.map(str::to_owned));
                 status.send_modify(|status| status.set_error(result.clone().err(), now_ms));
             }
             let failed =

@@ -26,6 +26,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The result of a target's latest deliveries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Status {
+    /// The reason for `error` without names and addresses, if known.
+    pub(crate) summary: Option<String>,
     pub(crate) delivered_ms: Option<u64>,
     pub(crate) error: Option<String>,
     pub(crate) failing_since_ms: Option<u64>,
@@ -97,6 +99,7 @@ impl Sender {
         let receipt = match transport::deliver(&target, options.secrets.as_deref(), &message).await {
             Ok(receipt) => receipt,
             Err(failure) => {
+                self.status.send_modify(|status| status.summary = Some(failure.summary.to_owned()));
                 options.metrics.failures.of(&self.name).inc();
                 self.outbox.failed(&batch, failure.cause, options.clock.now());
                 return self.report(failure.error, now_ms);
@@ -109,6 +112,10 @@ impl Sender {
             return;
         }
         self.outbox.delivered(&batch, options.clock.now());
+        if receipt.warning.is_some() || !self.outbox.has_rejected() {
+            // Any error that remains after a delivery concerns recipients.
+            self.status.send_modify(|status| status.summary = Some(transport::RECIPIENTS_REFUSED.to_owned()));
+        }
         self.status.send_modify(|status| status.delivered_ms = Some(options.clock.wall().0));
         if batch.deferred().is_empty() || receipt.rejection.is_some() {
             self.status.send_modify(|status| status.rejection = receipt.rejection);
@@ -150,6 +157,9 @@ impl Sender {
             Err(_) => "timed out".to_owned(),
         };
         self.outbox.back_off(Cause::Unavailable(None), self.options.clock.now());
+        self.status.send_modify(|status| {
+            status.summary = Some("cannot record a delivery in the task log".to_owned())
+        });
         self.report(
             format!("cannot record a delivery in the task log: {error}"),
             self.options.clock.wall().0,

@@ -234,6 +234,8 @@ pub struct DeliveryError {
     pub checksum: u32,
     /// A description without credentials.
     pub message: String,
+    /// The reason without names and addresses, which readers may see.
+    pub summary: Option<String>,
     /// The time since which deliveries have been failing, in Unix milliseconds.
     pub since_ms: Option<u64>,
     /// A description of the recipients that the mail server has rejected permanently.
@@ -272,6 +274,9 @@ pub struct TargetStatus {
     /// The error of the latest delivery, if that failed.
     #[serde(default)]
     pub error: Option<String>,
+    /// The reason for the error as a fixed phrase, which contains no names or addresses and appears in the cluster's status.
+    #[serde(default)]
+    pub error_summary: Option<String>,
     /// The time since which deliveries have been failing, in Unix milliseconds.
     #[serde(default)]
     pub failing_since_ms: Option<u64>,

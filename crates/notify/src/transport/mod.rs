@@ -19,6 +19,9 @@ use crate::target::{Method, Target};
 /// The timeout of a whole delivery, including secrets and name resolution. It is shorter than that of `taskd notify test`.
 pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The [summary](Failure::summary) of a problem with some or all recipients of a mail.
+pub(crate) const RECIPIENTS_REFUSED: &str = "the mail server rejected or deferred a recipient";
+
 /// The result of a delivery that the receiver accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
@@ -38,11 +41,27 @@ pub(crate) struct Failure {
     pub(crate) cause: Cause,
     /// A description that contains no credentials.
     pub(crate) error: String,
+    /// The reason for callers that may not see the target's settings. The type excludes names and addresses.
+    pub(crate) summary: &'static str,
+}
+
+impl Failure {
+    fn unavailable(summary: &'static str) -> impl Fn(String) -> Self {
+        move |error| Self { cause: Cause::Unavailable(None), error, summary }
+    }
+
+    fn unconnected(error: String) -> Self {
+        Self::unavailable("cannot establish a connection")(error)
+    }
+
+    fn mail(error: String) -> Self {
+        Self::unavailable("the mail server did not accept the mail")(error)
+    }
 }
 
 impl From<String> for Failure {
     fn from(error: String) -> Self {
-        Self { cause: Cause::Unavailable(None), error }
+        Self::unavailable("cannot prepare the message; check the target's settings and secrets")(error)
     }
 }
 
@@ -69,7 +88,9 @@ pub(crate) async fn deliver(
         };
         http::send(endpoint, secrets, ca, body, message.now_ms).await
     };
-    let timed_out = |_| Err(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs()).into());
+    let timed_out = |_| {
+        Err(Failure::unavailable("timed out")(format!("timed out after {} s", DELIVERY_TIMEOUT.as_secs())))
+    };
     tokio::time::timeout(DELIVERY_TIMEOUT, Box::pin(delivery)).await.unwrap_or_else(timed_out)
 }
 
