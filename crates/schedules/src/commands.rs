@@ -121,7 +121,7 @@ impl Schedules {
         &mut self,
         engine: &mut Control<'_>,
         now: Now,
-        new: Schedule,
+        mut new: Schedule,
         ticks: &Ticks,
         room: &mut u64,
     ) -> Result<(), ApiError> {
@@ -150,6 +150,7 @@ impl Schedules {
                 schedule.progress.offset_s = ticks.offset_s(schedule.progress.until_ms);
             });
         } else {
+            new.skew_ms = engine.db().newest_ms().saturating_sub(new.created_ms);
             engine.insert_schedule(new);
         }
         self.load_schedule(engine, now, key);

@@ -290,6 +290,7 @@ mod tests {
             revision: 3,
             spec: ScheduleSpec::new("@daily", TaskSpec::new("noop", vec![1])),
             created_ms: 5,
+            skew_ms: 0,
             paused: false,
             configured: false,
             progress: ScheduleProgress::default(),

@@ -49,7 +49,7 @@ impl Engine {
     fn schedule_succeeds(&self, schedule: &Schedule, run: &Task) -> bool {
         // A submitter's tasks must not delay the schedules of other submitters.
         limits_overlaps(&schedule.spec)
-            && run.submitted_ms <= schedule.created_ms
+            && schedule.is_newer_than(run.submitted_ms)
             && (schedule.configured || schedule.spec.task.owner == run.spec.owner)
             && run.spec.origin.as_ref().is_some_and(|origin| self.db.schedule(&origin.schedule).is_none())
     }
@@ -113,7 +113,7 @@ impl Engine {
             let Some(oldest) = self.db.unfinished_runs(name).next() else { continue };
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)
-                    && self.db.schedule(name).is_none_or(|it| oldest.submitted_ms <= it.created_ms)
+                    && self.db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
             });
             notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str()).collect()));
         }

@@ -373,6 +373,7 @@ mod tests {
                 revision: 1,
                 spec: ScheduleSpec::new("@daily", TaskSpec::new("noop", vec![])),
                 created_ms: 1,
+                skew_ms: 0,
                 paused: false,
                 configured: false,
                 progress: Default::default(),

@@ -19,6 +19,9 @@ pub struct Schedule {
     pub spec: ScheduleSpec,
     /// Time of creation, in milliseconds since 1970.
     pub created_ms: u64,
+    /// The time by which the newest task was ahead of `created_ms` at the creation, because an earlier leader's clock was ahead.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub skew_ms: u64,
     /// True while the schedule creates no tasks.
     #[serde(default)]
     pub paused: bool,
@@ -58,7 +61,22 @@ impl Schedule {
     /// Creates an active schedule whose first due time is after `created_ms`.
     pub fn new(name: ScheduleName, id: ScheduleId, spec: ScheduleSpec, created_ms: u64) -> Self {
         let progress = ScheduleProgress { until_ms: created_ms, ..ScheduleProgress::default() };
-        Self { name, id, revision: 1, spec, created_ms, paused: false, configured: false, progress }
+        Self {
+            name,
+            id,
+            revision: 1,
+            spec,
+            created_ms,
+            skew_ms: 0,
+            paused: false,
+            configured: false,
+            progress,
+        }
+    }
+
+    /// Returns true if a task with this submission time may have existed when the schedule was created.
+    pub const fn is_newer_than(&self, submitted_ms: u64) -> bool {
+        submitted_ms <= self.created_ms.saturating_add(self.skew_ms)
     }
 
     /// Returns the schedule's name, from which its key in the log is derived.

@@ -127,6 +127,19 @@ fn a_renamed_schedule_waits_for_its_earlier_run() {
 }
 
 #[test]
+fn a_rename_is_recognized_by_a_leader_whose_clock_is_behind() {
+    let mut leader = Leader::new(schedules(&["s"], Overlap::Forbid));
+    leader.pass(5_000);
+    let old = running(&leader);
+    leader.cluster.ms = leader.task(old[0]).submitted_ms - 1_000;
+    leader.fail_over();
+    leader.configure(schedules(&["t"], Overlap::Forbid));
+    leader.pass(11_000);
+    assert!(leader.core().db().unfinished_run(&"t".parse().unwrap()).is_some());
+    assert_eq!(running(&leader), old);
+}
+
+#[test]
 fn a_removed_schedule_delays_no_schedule_that_allows_overlaps() {
     let mut leader = Leader::new(schedules(&["s"], Overlap::Forbid));
     leader.pass(5_000);
