@@ -15,7 +15,7 @@ use serde::Serialize;
 use task_store::{Database, Owner, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
-use super::locks::{concurrency_key, lock_key};
+use super::locks::concurrency_key;
 use super::renames::added_entry;
 use super::results::TAIL;
 
@@ -115,8 +115,10 @@ impl Control<'_> {
 
     /// Deletes the record of a schedule.
     pub fn remove_schedule(&mut self, key: u128) {
-        if let Some(lock) = self.db.schedule_at(key).map(|schedule| lock_key(schedule.name())) {
-            self.0.track_removal(lock);
+        if let Some((name, configured)) =
+            self.db.schedule_at(key).map(|it| (it.name().clone(), it.configured))
+        {
+            self.0.track_schedule_removal(&name, configured);
         }
         self.0.db.remove_schedule(key);
     }

@@ -2,18 +2,24 @@
 //!
 //! A rename cannot be distinguished from a removal and an addition, and the commands may change with it. Therefore, a job or schedule
 //! that limits overlaps is a *successor* of every run that was submitted before it was added, and whose own job or schedule has been
-//! removed. Such a run and the runs of its successor wait for each other. No run is skipped or cancelled for this reason.
+//! removed. Such a run and the runs of its successor wait for each other.
 
 use std::collections::BTreeSet;
 
 use proto::config::Workload;
 use proto::job::JobName;
-use proto::schedule::{Overlap, ScheduleSpec};
+use proto::schedule::{Overlap, ScheduleName, ScheduleSpec};
 use proto::task::Limit;
 use task_store::{Owner, Schedule, Task};
 
 use super::Engine;
 use super::locks::{concurrency_key, is_reboot, limited_job, lock_key};
+
+/// The prefix of the entries that mark removed schedules of the cluster configuration. Older leaders ignore them.
+const REMOVED: &str = "removed ";
+
+/// The number of such entries beyond which those without unfinished runs are deleted.
+const REMOVED_MAX: usize = 256;
 
 impl Engine {
     /// Returns the lock for which a task of a schedule has to wait because of a possible rename.
@@ -47,11 +53,21 @@ impl Engine {
     }
 
     fn schedule_succeeds(&self, schedule: &Schedule, run: &Task) -> bool {
-        // A submitter's tasks must not delay the schedules of other submitters.
+        let Some(origin) = &run.spec.origin else { return false };
+        // A submitter's tasks must not delay the schedules of others.
+        let is_related = || {
+            schedule.spec.task.owner == run.spec.owner
+                || schedule.configured && self.was_configured(&origin.schedule)
+        };
         limits_overlaps(&schedule.spec)
             && schedule.is_newer_than(run.submitted_ms)
-            && (schedule.configured || schedule.spec.task.owner == run.spec.owner)
-            && run.spec.origin.as_ref().is_some_and(|origin| self.db.schedule(&origin.schedule).is_none())
+            && self.db.schedule(&origin.schedule).is_none()
+            && is_related()
+    }
+
+    /// Returns true if a removed schedule belonged to the cluster configuration.
+    fn was_configured(&self, name: &ScheduleName) -> bool {
+        self.db.has_entry(Owner::Jobs, &format!("{REMOVED}{name}"))
     }
 
     fn job_succeeds(&self, name: &JobName, run: &Task) -> bool {
@@ -81,6 +97,24 @@ impl Engine {
         self.removed_keys.extend(self.held(key).map(|lock| lock.key));
     }
 
+    /// Like [`track_removal`](Self::track_removal) for a schedule, and stores whether it belonged to the cluster configuration.
+    pub(super) fn track_schedule_removal(&mut self, name: &ScheduleName, configured: bool) {
+        self.track_removal(lock_key(name));
+        let entry = format!("{REMOVED}{name}");
+        self.db.remove_entry(Owner::Jobs, &entry);
+        if !configured {
+            return;
+        }
+        let marked = || self.db.entry_names(Owner::Jobs).filter_map(|it| it.strip_prefix(REMOVED));
+        if marked().nth(REMOVED_MAX).is_some() {
+            let names = marked().filter_map(|it| it.parse::<ScheduleName>().ok());
+            for idle in names.filter(|it| self.db.unfinished_run(it).is_none()).collect::<Vec<_>>() {
+                self.db.remove_entry(Owner::Jobs, &format!("{REMOVED}{idle}"));
+            }
+        }
+        self.db.put_entry(Owner::Jobs, &entry, &true);
+    }
+
     /// Makes the tasks that wait for a job or schedule that is being changed, or for a removed one, check their locks again.
     pub(super) fn recheck_definition(&mut self, key: &str) {
         self.recheck_lock(key);
@@ -106,7 +140,8 @@ impl Engine {
         }
 
         let schedules = earlier.iter().filter_map(|spec| Some(&spec.origin.as_ref()?.schedule));
-        let schedules = schedules.filter(|name| self.db.schedule(name).is_none());
+        let schedules =
+            schedules.filter(|name| self.db.schedule(name).is_none() && self.was_configured(name));
         let schedules =
             schedules.chain(self.db.schedules_after(None).filter(|it| it.configured).map(Schedule::name));
         for name in schedules.filter(|name| !planned.schedules.contains_key(*name)).collect::<BTreeSet<_>>() {

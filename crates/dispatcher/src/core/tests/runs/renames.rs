@@ -1,10 +1,12 @@
 //! Renaming a job or schedule causes no overlap, even if its commands change too.
 
-use proto::TaskId;
-use proto::config::{PlannedSchedule, Workload};
+use proto::config::{ConfigRevision, PlannedSchedule, Workload};
 use proto::job::Job;
-use proto::schedule::{Overlap, ScheduleSpec};
+use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{AttemptEnd, TaskSpec, TaskState};
+use proto::{ScheduleId, TaskId};
+
+use crate::core::Configuration;
 
 use super::fixture::{Leader, call, command, step};
 
@@ -137,6 +139,35 @@ fn a_rename_is_recognized_by_a_leader_whose_clock_is_behind() {
     leader.pass(11_000);
     assert!(leader.core().db().unfinished_run(&"t".parse().unwrap()).is_some());
     assert_eq!(running(&leader), old);
+}
+
+#[test]
+fn only_a_configured_schedule_delays_the_configured_schedules_of_another_owner() {
+    for was_configured in [false, true] {
+        let mut leader = Leader::new(Workload::default());
+        let (old, now) = (schedules(&["s"], Overlap::Forbid), leader.cluster.now());
+        if was_configured {
+            leader.configure(old);
+        } else {
+            let (name, planned) = old.schedules.into_iter().next().unwrap();
+            let spec = Box::new(planned.spec);
+            let add = ScheduleOrder::Add { name, id: ScheduleId::from_u128(1), spec, replace: false };
+            leader.core().schedule_order(now, add, &mut 1_000_000).unwrap();
+        }
+        leader.pass(5_000);
+        let (revision, now) = (ConfigRevision { number: 2, applied_ms: 2 }, leader.cluster.now());
+        let workload = schedules(&["t"], Overlap::Forbid);
+        let order = Configuration { revision, owner: Some("user:other".into()), workload, again: true };
+        leader.core().configure(now, order, &mut 1_000_000).unwrap();
+        if !was_configured {
+            let remove = ScheduleOrder::Remove("s".parse().unwrap());
+            leader.core().schedule_order(now, remove, &mut 1_000_000).unwrap();
+        }
+        leader.settle();
+        leader.fail_over();
+        leader.pass(11_000);
+        assert_eq!(running(&leader).len(), if was_configured { 1 } else { 2 });
+    }
 }
 
 #[test]
