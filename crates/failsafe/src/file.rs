@@ -15,8 +15,9 @@ use tokio::time::{sleep, timeout};
 /// The time after which a read or a write is reported as unresponsive. It continues in the background.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The largest difference between the recorded time of a write and the file's ctime, which has whole seconds and follows the sync.
-const WRITE_SECONDS_MAX: u64 = 2;
+/// The largest difference between the recorded time of a write and the file's ctime, which is set after the sync. A slow disk
+/// must not look like a restore.
+const WRITE_SECONDS_MAX: u64 = 30;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
