@@ -33,6 +33,10 @@ pub(super) fn too_low(
                  over HTTP"
                 .to_owned()
         }
+        (Caller::Unknown, Mode::Open) => {
+            "if the request came through a proxy, set access.file on the node and send a bearer token"
+                .to_owned()
+        }
         (Caller::Unknown, _) => {
             "reconnect, and keep the connection open until the response arrives".to_owned()
         }
