@@ -33,7 +33,8 @@ where
             let known = self.gate.bearer(secret, clock.wall().0);
             known.map_err(|error| ApiError::forbidden(error.to_string()))?;
         }
-        self.check_rights(rights, need(request))?;
+        let needed = need(request);
+        self.check_rights(rights, needed)?;
         let role = rights.role;
         match request {
             ApiRequest::Submit { tasks, .. } => {
@@ -130,6 +131,13 @@ where
                 if role < Role::Operator =>
             {
                 self.admit_bulk(rights, order)?;
+            }
+            // A new RPC on owned objects must not be admitted without a check of the owner.
+            _ if role < Role::Operator
+                && matches!(needed, Need::OwnTask | Need::OwnTasks | Need::OwnSchedule) =>
+            {
+                let message = "internal error: the request has no ownership check; this is a bug in taskd";
+                return Err(ApiError::new(ApiErrorKind::Internal, message));
             }
             _ => {}
         }
