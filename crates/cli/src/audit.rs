@@ -38,7 +38,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &AuditArgs) -> Re
             ));
         }
         for AuditGap { node, why } in &missing {
-            output::say(&format!("entries are missing: node {node} {}", clean(why)));
+            output::say(&format!("entries may be missing: node {node} {}", clean(why)));
         }
     }
     Ok(Exit::Ok)

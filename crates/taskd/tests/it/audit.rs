@@ -80,7 +80,7 @@ async fn every_node_tells_who_gave_an_order_through_any_of_them() {
     assert_eq!(page["missing"][0]["node"], "n2", "{page:#}");
     cluster.healthy_without("n2", 1).await;
     let ran = run_at(&first, &["audit", "--on", &id]).await;
-    assert!(ran.stderr.contains("entries are missing: node n2 is not running"), "{ran:?}");
+    assert!(ran.stderr.contains("entries may be missing: node n2 is not running"), "{ran:?}");
 }
 
 #[tokio::test]
