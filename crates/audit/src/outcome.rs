@@ -22,9 +22,10 @@ pub(crate) struct Outcome {
 pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
     match response {
         ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
-        ApiResponse::Cancel(answer) | ApiResponse::Retry(answer) | ApiResponse::Acknowledge(answer) => {
-            of(answer, |task| (task_names(task), None))
-        }
+        ApiResponse::Cancel(answer)
+        | ApiResponse::CancelWithoutCleanup(answer)
+        | ApiResponse::Retry(answer)
+        | ApiResponse::Acknowledge(answer) => of(answer, |task| (task_names(task), None)),
         ApiResponse::RetryWithDependents(answer) | ApiResponse::RetryIgnoringDependencies(answer) => {
             of(answer, |tasks| {
                 let dependents = tasks.len().saturating_sub(1);
@@ -32,6 +33,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
                 (on, (dependents > 0).then(|| format!("including dependents: {dependents}")))
             })
         }
+        ApiResponse::ResumeRun(answer) => of(answer, |plan| (vec![plan.run.to_string()], None)),
         ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {

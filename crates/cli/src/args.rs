@@ -44,7 +44,7 @@ pub(super) use self::history::{
     StoreArgs,
 };
 pub(super) use self::incident::{FailureCommand, GroupArgs, KindCommand};
-pub(super) use self::job::{JobArgs, JobCommand, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
+pub(super) use self::job::{JobArgs, JobCommand, ResumeArgs, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };

@@ -31,7 +31,8 @@ pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
         return node_file::check_access(output, &args.file.file);
     }
     let (_, config) = read(&args.file.file)?;
-    let verdict = vips::check(&config.services, timing(args.session_timeout, args.tick));
+    let mut verdict = vips::check(&config.services, timing(args.session_timeout, args.tick));
+    verdict.warnings.extend(config.job_warnings());
     if !verdict.errors.is_empty() {
         let timeout = humantime::format_duration(args.session_timeout);
         let mut message = format!(

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
 use proto::api::ListFilter;
-use proto::job::{self, JobName, RunQuery, RunSummary};
+use proto::job::{self, JobName, Resume, RunQuery, RunSummary};
 use proto::task::{TaskSpec, TaskView, check_run_options};
 use serde_json::json;
 
-use super::args::{JobCommand, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
+use super::args::{JobCommand, ResumeArgs, RunArgs, RunsArgs, StatusArgs, StepLogsArgs};
 use super::failure::Failure;
 use super::follow::{self, From};
 use super::outage::retrying;
@@ -41,6 +41,7 @@ pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) 
         JobCommand::Run(args) => start(client, output, args).await.map_err(with_wait(args.wait)),
         JobCommand::Runs(args) => runs(client, output, args).await,
         JobCommand::Status(args) => status(client, output, args).await.map_err(with_wait(args.wait)),
+        JobCommand::Resume(args) => resume(client, output, args).await,
         JobCommand::Logs(args) => logs(client, output, args).await,
     }
 }
@@ -223,6 +224,27 @@ async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Ex
         Ok(run::wait::conclude(client, &run, true).await)
     };
     submit::wait_until(tokio::signal::ctrl_c(), first.task.id, Box::pin(wait)).await
+}
+
+async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Exit, Failure> {
+    let (from, current_definition, dry_run) = (args.from.clone(), args.current_definition, args.dry_run);
+    let plan = client.resume_run(&args.run, Resume { from, current_definition, dry_run }).await?;
+    output.either(|| json(&plan), || describe::plan(&plan))?;
+    if !output.is_json() {
+        if plan.outdated {
+            output::say(
+                "the job has changed since this run began; only --current-definition uses the changes",
+            );
+        }
+        output::say(&match dry_run {
+            true => "the run was not resumed (--dry-run)".to_owned(),
+            false => format!(
+                "the run was resumed; to follow it: taskd job status --wait {}",
+                output::short(plan.run)
+            ),
+        });
+    }
+    Ok(Exit::Ok)
 }
 
 async fn logs(client: &Client, output: Output, args: &StepLogsArgs) -> Result<Exit, Failure> {

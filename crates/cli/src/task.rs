@@ -87,6 +87,7 @@ fn describe(task: &TaskView) -> String {
     }
     if let Some(step) = &spec.rules().step {
         rows.push(("step", format!("{} of run {}", step.step, step.run)));
+        rows.extend(step.undoes.as_ref().map(|setup| ("undoes", format!("step {setup}"))));
     }
     if let Some(key) = &spec.idempotency_key {
         rows.push(("idempotency key", key.clone()));
@@ -312,10 +313,15 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
     let Some(id) = &args.tasks.id else {
         return bulk::run(client, output, &args.tasks.many, args.steps, None).await;
     };
-    let task = client.cancel(id).await?;
+    let task =
+        if args.skip_cleanup { client.cancel_without_cleanup(id).await? } else { client.cancel(id).await? };
     changed(output, &task)?;
     if task.state == TaskState::Cancelling && output::progress_is_seen() {
-        output::say("the task's processes are being terminated; it will be cancelled once they have exited");
+        output::say(if task.spec.rules().job.is_some() && !args.skip_cleanup {
+            "the run's steps are being terminated; it will be cancelled once they and any cleanup steps have finished"
+        } else {
+            "the task's processes are being terminated; it will be cancelled once they have exited"
+        });
     }
     Ok(Exit::Ok)
 }

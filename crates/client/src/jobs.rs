@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::api::ListFilter;
-use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::TargetStatus;
 use proto::operate::Said;
 use proto::task::TaskView;
@@ -27,6 +27,12 @@ pub trait JobCalls {
     /// Returns the run with the given ID or unique ID prefix, with the states of its steps.
     fn run(&self, id: &str, query: RunQuery) -> impl Future<Output = Result<RunView, CallError>>;
 
+    /// Cancels a run together with its cleanups. Requires release 0.4.0.
+    fn cancel_without_cleanup(&self, id: &str) -> impl Future<Output = Result<TaskView, CallError>>;
+
+    /// Resumes a run with options, or only returns the plan for doing so. Requires release 0.4.0.
+    fn resume_run(&self, id: &str, options: Resume) -> impl Future<Output = Result<ResumePlan, CallError>>;
+
     /// Records that a task's failure needs no further attention. The node sets [`Said::by`] to the caller.
     fn acknowledge(&self, id: &str, said: Said) -> impl Future<Output = Result<TaskView, CallError>>;
 
@@ -44,6 +50,21 @@ impl JobCalls for Client {
 
     async fn run(&self, id: &str, query: RunQuery) -> Result<RunView, CallError> {
         self.call_since(SINCE, TimeLimits::short(), Repeat::Yes, rpc!(run(id.to_owned(), query))).await
+    }
+
+    async fn cancel_without_cleanup(&self, id: &str) -> Result<TaskView, CallError> {
+        self.call_since(
+            "0.4.0",
+            TimeLimits::short(),
+            Repeat::Yes,
+            rpc!(cancel_without_cleanup(id.to_owned())),
+        )
+        .await
+    }
+
+    async fn resume_run(&self, id: &str, options: Resume) -> Result<ResumePlan, CallError> {
+        let repeat = if options.dry_run { Repeat::Yes } else { Repeat::No };
+        self.call_since("0.4.0", TimeLimits::short(), repeat, rpc!(resume_run(id.to_owned(), options))).await
     }
 
     async fn acknowledge(&self, id: &str, said: Said) -> Result<TaskView, CallError> {

@@ -1,5 +1,6 @@
 //! `[job.NAME]`: the parameters and the steps of a job. `jobs::check` validates the result.
 
+mod branches;
 mod param;
 mod step;
 
@@ -10,7 +11,7 @@ use proto::job::{JOBS_MAX, Job, JobName, PARAMS_MAX, STEPS_MAX};
 use sections::{Field, Problems, Section};
 
 pub(crate) use self::param::TYPES;
-pub(crate) use self::step::CONDITIONS;
+pub(crate) use self::step::{CAPTURES, CONDITIONS};
 use crate::keys::Keys;
 
 const WANTED: &str = "a table such as [job.backup]";

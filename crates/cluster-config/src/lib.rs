@@ -52,13 +52,25 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Returns warnings about steps that are valid but probably do not work as intended, each beginning with its key.
+    pub fn job_warnings(&self) -> Vec<String> {
+        let warnings = self.workload.jobs.iter().flat_map(|(name, job)| {
+            jobs::warnings(job)
+                .into_iter()
+                .map(move |(step, text)| format!("job.{name}.step.{step}.after: {text}"))
+        });
+        warnings.collect()
+    }
+
     /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
     pub fn workload_level(&self) -> (u32, &'static str) {
         let mut schedules = self.workload.schedules.values();
-        let steps = self.workload.jobs.values().flat_map(|job| &job.steps).map(|step| &step.task);
-        let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps);
+        let mut steps = self.workload.jobs.values().flat_map(|job| &job.steps);
+        let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps.clone().map(|step| &step.task));
         if let Some(required @ (level::FOURTH.., _)) = level::of_tasks(tasks) {
             required
+        } else if let Some(feature) = steps.find_map(level::fourth_level_key) {
+            (level::FOURTH, feature)
         } else if self.workload.routes.values().flat_map(Condition::of).next().is_some() {
             (level::FOURTH, "the keys backlog_after, failing_after and degraded_after")
         } else if self.targets.values().any(notify::config::Target::has_http_extensions) {

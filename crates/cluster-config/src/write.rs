@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use humantime::format_duration;
-use proto::job::{Job, JobStep, Param};
+use proto::job::{Comparison, Job, JobStep, Operand, Param, Test};
 use proto::notify::{Condition, Route};
 use proto::operate::Quota;
 use proto::schedule::{ScheduleName, ScheduleSpec};
@@ -12,7 +12,7 @@ use proto::task::TaskSpec;
 use task_spec::{Document, EXEC, Form, Scope, Shape, released};
 use toml::Value;
 
-use crate::job::{CONDITIONS, TYPES};
+use crate::job::{CAPTURES, CONDITIONS, TYPES};
 use crate::schedule::{MISFIRES, OVERLAPS};
 
 /// The maximum length of a step's list of items in a comparison, in bytes.
@@ -124,15 +124,41 @@ pub(crate) fn step_entries(step: &JobStep) -> Vec<Entry> {
     let mut all = Entries::default();
     task(&mut all, &step.task);
     let after = step.after.iter().map(|dependency| {
-        let on = CONDITIONS.iter().find(|(_, on)| *on == dependency.on).map_or("", |(word, _)| word);
+        let on = CONDITIONS
+            .iter()
+            .find(|(_, on)| *on == (dependency.on, dependency.or_skipped))
+            .map_or("", |(word, _)| word);
         format!("{} = {}", key(&dependency.step), quoted(on))
     });
     let after = (!step.after.is_empty()).then(|| format!("{{ {} }}", after.collect::<Vec<_>>().join(", ")));
     let for_each = step.for_each.as_deref().map(|json| text::excerpt(json, LIST_BYTES_SHOWN));
-    for (key, value) in [("after", after), ("for_each", for_each)] {
+    let when = step.when.iter().map(comparison).reduce(|all, next| format!("{all}, {next}"));
+    for (key, value) in [("after", after), ("for_each", for_each), ("when", when.map(|it| format!("[{it}]")))]
+    {
         all.0.extend(value.map(|value| Entry { key, name: String::new(), value }));
     }
+    all.some("undoes", step.undoes.as_deref());
+    let codes = step.allow_failure.as_ref().map(|it| it.exit_codes.clone());
+    all.some(
+        "allow_failure",
+        codes.map(|codes| if codes.is_empty() { Value::from(true) } else { codes.into() }),
+    );
+    all.some("capture", CAPTURES.iter().find(|(_, it)| Some(*it) == step.capture).map(|(word, _)| *word));
     all.0
+}
+
+fn comparison(Comparison { operand, test }: &Comparison) -> String {
+    let operand = match operand {
+        Operand::Value(placeholder) => format!("value = {}", quoted(placeholder)),
+        Operand::ExitCode(step) => format!("exit_code = {}", quoted(step)),
+    };
+    let test = match test {
+        Test::Equals(texts) => format!("equals = {}", inline(&texts.clone().into())),
+        Test::NotEquals(texts) => format!("not_equals = {}", inline(&texts.clone().into())),
+        Test::GreaterThan(number) => format!("greater_than = {number}"),
+        Test::LessThan(number) => format!("less_than = {number}"),
+    };
+    format!("{{ {operand}, {test} }}")
 }
 
 /// Returns the keys of a notification target that select its events.

@@ -1,5 +1,7 @@
 //! Validation of a job's definition.
 
+mod branches;
+mod cleanups;
 mod commands;
 mod dependencies;
 mod placeholders;
@@ -10,10 +12,12 @@ use std::collections::BTreeSet;
 use proto::job::{self, Job, JobStep, PARAMS_MAX, PAYLOAD_BYTES_MAX, Param, ParamType, STEPS_MAX};
 use proto::task::{Limit, Rules, check_keys, check_run_options};
 
-pub use self::placeholders::add_implied_dependencies;
+pub use self::cleanups::warnings;
 use crate::params;
 use crate::placeholder::{is_param_name, is_step_name};
 
+/// The kind of the steps that run commands.
+const EXEC: &str = "exec";
 /// The maximum length of a description, in bytes. Lists of jobs include all descriptions.
 const DESCRIPTION_BYTES_MAX: usize = 1_024;
 /// The maximum number of choices of a parameter. A form shows all of them.
@@ -67,6 +71,12 @@ impl Report {
     }
 }
 
+/// Adds the dependencies that follow from placeholders, comparisons and cleanups, and the options that cleanups inherit.
+pub fn add_implied_dependencies(job: &mut Job) {
+    placeholders::add_dependencies(job);
+    cleanups::complete(job);
+}
+
 /// Returns all errors in a job's definition. Call [`add_implied_dependencies`] first.
 pub fn check(job: &Job) -> Vec<Problem> {
     let mut report = Report::default();
@@ -97,7 +107,9 @@ pub fn check(job: &Job) -> Vec<Problem> {
         report.add_all([(!names.insert(&step.name), "", "the step is defined twice")]);
         check_step(step, &mut report);
         placeholders::check(job, step, &mut report);
+        branches::check(job, step, &mut report);
     }
+    cleanups::check(job, &mut report);
     dependencies::check(job, &mut report);
     report.problems
 }
@@ -199,6 +211,7 @@ fn check_step(step: &JobStep, report: &mut Report) {
             "idempotency_key",
             "a step cannot have an idempotency key: set it on the run",
         ),
+        (step.capture.is_some() && task.kind != EXEC, "capture", "capture requires a command"),
         (!rules.after.is_empty(), "after", "a step can depend only on other steps"),
         (task.payload.len() > PAYLOAD_BYTES_MAX, "", &too_large),
     ]);

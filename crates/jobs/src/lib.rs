@@ -12,6 +12,8 @@
 //!
 //! **Invariant:** a step starts only after all of its dependencies have finished and meet their conditions.
 //!
+//! **Invariant:** a cleanup depends on every step that relies on its setup, and has one task for each started task of that setup.
+//!
 //! **Invariant:** the first outcome that is recorded for a task is final, so the decisions that follow from it never change.
 //!
 //! **Invariant:** a value fills a whole argument or a whole JSON string. It is never concatenated with other text, and never
@@ -21,13 +23,15 @@
 //! |---|---|
 //! | `check`, [`params`] | validation of definitions and of parameters |
 //! | `placeholder` | the syntax of placeholders |
-//! | `run` | the states of the steps; `run::values` resolves results and items, and `run::tasks` builds the tasks |
+//! | `json` | selection of parts of JSON values, without changing their text |
+//! | `run` | the states of the steps; its submodules add values, tasks, branches, cleanups and the choice of steps to repeat |
 
 mod check;
+mod json;
 pub mod params;
 mod placeholder;
 mod run;
 
-pub use check::{Problem, add_implied_dependencies, check, check_locks};
+pub use check::{Problem, add_implied_dependencies, check, check_locks, warnings};
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
-pub use run::{Counts, Input, Results, Run, StepId, descendants, outline};
+pub use run::{Counts, Input, Mode, Outcome, Results, Run, StepId, outline};

@@ -1,6 +1,4 @@
-//! The syntax of placeholders, and the selection of their values.
-
-use serde_json::Value;
+//! The syntax of placeholders.
 
 /// A reference to a value of a run, such as `{volume}`, `{item.path}` or `{steps.copy}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,14 +50,6 @@ impl<'a> Placeholder<'a> {
             (name, "") if is_param_name(name) => Some(Self { source: Source::Param(name), path: "" }),
             _ => None,
         }
-    }
-
-    /// Returns the part of `value` that the path selects.
-    pub(crate) fn select<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        self.path.split('.').filter(|part| !part.is_empty()).try_fold(value, |value, part| match value {
-            Value::Array(items) => items.get(part.parse::<usize>().ok()?),
-            _ => value.get(part),
-        })
     }
 }
 

@@ -1,5 +1,8 @@
 //! The state of one run: which steps are waiting, ready, active and finished.
 
+mod branches;
+mod cleanups;
+mod resume;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -10,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::job::{Job, JobStep, StepOutline, StepState};
 use proto::task::{Condition, TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
-use serde_json::Value;
 
 pub use self::values::{Input, Results};
 
@@ -39,6 +41,33 @@ pub struct Run {
     finished: usize,
     /// The unfinished tasks of all steps.
     open: BTreeMap<TaskId, StepId>,
+    mode: Mode,
+}
+
+/// The steps that a run may still start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    /// All steps.
+    Normal,
+    /// Only cleanups.
+    Cleanup,
+    /// No step.
+    Abandoned,
+}
+
+/// The state of a task, with the exit code of its last attempt if that has caused the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The state, which is final unless a run is being restored.
+    pub state: TaskState,
+    /// The exit code.
+    pub exit_code: Option<i32>,
+}
+
+impl From<TaskState> for Outcome {
+    fn from(state: TaskState) -> Self {
+        Self { state, exit_code: None }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,13 +78,29 @@ struct Step {
     awaited: usize,
     phase: Phase,
     items: Option<Items>,
-    /// The values of the placeholders that refer to results, by the text of the placeholder.
-    values: BTreeMap<String, Value>,
+    /// The values of the placeholders that refer to results as JSON, by the text of the placeholder.
+    values: BTreeMap<String, String>,
     /// The task of each item, with its final state once it has one.
     tasks: BTreeMap<u32, (TaskId, Option<TaskState>)>,
     /// All items before this index have tasks.
     next: u32,
     counts: Counts,
+    /// The items whose failures the step allows.
+    allowed: BTreeSet<u32>,
+    /// The exit code of the task that has finished last.
+    exit_code: Option<i32>,
+    /// The step that this step undoes.
+    setup: Option<StepId>,
+    has_cleanup: bool,
+    /// The items that a prepared cleanup has to undo, each with the node on which its setup has run.
+    targets: Option<BTreeMap<u32, Option<NodeId>>>,
+}
+
+impl Step {
+    /// Returns the number of unsuccessful tasks that make the step fail.
+    fn failures(&self) -> u32 {
+        self.counts.failed - self.allowed.len() as u32
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,12 +114,17 @@ enum Phase {
     Prevented,
     /// The step was skipped although nothing failed.
     Unneeded,
+    /// The step has failed, but only in ways that it allows.
+    Tolerated,
+    /// The run was stopped before the step could start all of its tasks.
+    Stopped,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Items {
     One,
-    List(Vec<Value>),
+    /// The items as JSON.
+    List(Vec<String>),
     Nodes(Vec<NodeId>),
 }
 
@@ -110,6 +160,9 @@ impl Run {
                 steps[id].awaited += 1;
                 steps[other].dependents.push(id);
             }
+            if let Some(&setup) = step.undoes.as_ref().and_then(|name| ids.get(name)) {
+                (steps[id].setup, steps[setup].has_cleanup) = (Some(setup), true);
+            }
         }
         let mut ready = BTreeSet::new();
         for (id, step) in steps.iter_mut().enumerate().filter(|(_, step)| step.awaited == 0) {
@@ -117,7 +170,18 @@ impl Run {
             ready.insert(id);
         }
         let (startable, open) = (BTreeSet::new(), BTreeMap::new());
-        Self { job, params, has_placeholders: true, ids, steps, ready, startable, finished: 0, open }
+        Self {
+            job,
+            params,
+            has_placeholders: true,
+            ids,
+            steps,
+            ready,
+            startable,
+            finished: 0,
+            open,
+            mode: Mode::Normal,
+        }
     }
 
     /// Creates the run of a task on all nodes. The options that concern the whole run are not passed on to the nodes.
@@ -127,12 +191,11 @@ impl Run {
             (rules.start_at_ms, rules.delay_ms, rules.warn_after_ms) = (None, None, None);
             (rules.after, rules.on_failure) = (Vec::new(), None);
         }
-        let step = JobStep { name: ALL_NODES_STEP.to_owned(), after: Vec::new(), for_each: None, task };
-        let job = Job { steps: vec![step], ..Job::default() };
+        let job = Job { steps: vec![JobStep::new(ALL_NODES_STEP, task)], ..Job::default() };
         Self { has_placeholders: false, ..Self::new(job, BTreeMap::new()) }
     }
 
-    /// Returns the definition that the run began with.
+    /// Returns the run's definition.
     pub const fn job(&self) -> &Job {
         &self.job
     }
@@ -149,63 +212,107 @@ impl Run {
 
     /// Records the tasks of a run that is being rebuilt, each with its step, index and state. Of two tasks for one item, the later
     /// one counts.
-    pub fn restore(&mut self, tasks: impl IntoIterator<Item = (StepId, Option<u32>, TaskId, TaskState)>) {
-        for (step, index, id, state) in tasks {
-            self.set_task(step, index, id, state);
+    pub fn restore(
+        &mut self,
+        mode: Mode,
+        tasks: impl IntoIterator<Item = (StepId, Option<u32>, TaskId, Outcome)>,
+    ) {
+        self.mode = mode;
+        for (step, index, id, outcome) in tasks {
+            self.set_task(step, index, id, outcome);
         }
         (0..self.steps.len()).for_each(|step| self.update(step));
     }
 
+    /// Restricts the steps that may start. A restriction is never lifted.
+    pub fn restrict(&mut self, mode: Mode) {
+        if mode > self.mode {
+            self.restore(mode, []);
+        }
+    }
+
+    /// Returns true if the run's mode permits new tasks of this step.
+    pub fn may_start(&self, step: StepId) -> bool {
+        self.mode == Mode::Normal || self.mode == Mode::Cleanup && self.is_cleanup(step)
+    }
+
+    /// Finishes a ready step that may not start and cannot be prepared. If it has unfinished tasks, it becomes ready again after them.
+    pub fn give_up(&mut self, step: StepId) {
+        self.ready.remove(&step);
+        if self.steps[step].counts.running == 0 {
+            self.finish(step, Phase::Stopped);
+        }
+    }
+
     /// Records a new task. `index` is `None` for the task of a plain step, or for a task that represents the failure of a whole step.
     pub fn created(&mut self, step: StepId, index: Option<u32>, id: TaskId) {
-        self.set_task(step, index, id, TaskState::Queued);
+        self.set_task(step, index, id, TaskState::Queued.into());
         self.update(step);
     }
 
     /// Records the final state of a task, and returns its step. Returns `None` if the task is unknown or has finished before.
-    pub fn finished(&mut self, index: Option<u32>, id: TaskId, state: TaskState) -> Option<StepId> {
+    pub fn finished(&mut self, index: Option<u32>, id: TaskId, outcome: Outcome) -> Option<StepId> {
         let step = *self.open.get(&id)?;
-        self.set_task(step, index, id, state);
+        self.set_task(step, index, id, outcome);
         self.update(step);
         Some(step)
     }
 
-    fn set_task(&mut self, step_id: StepId, index: Option<u32>, id: TaskId, state: TaskState) {
+    fn set_task(&mut self, step_id: StepId, index: Option<u32>, id: TaskId, outcome: Outcome) {
+        let is_allowed = self.allows(step_id, outcome);
         let step = &mut self.steps[step_id];
         if index.is_none() {
             step.items = Some(Items::One);
         }
-        let end = state.is_final().then_some(state);
-        if let Some((earlier, end)) = step.tasks.insert(index.unwrap_or(0), (id, end)) {
+        let (index, end) = (index.unwrap_or(0), outcome.state.is_final().then_some(outcome.state));
+        if let Some((earlier, end)) = step.tasks.insert(index, (id, end)) {
             *step.counts.of(end) -= 1;
+            step.allowed.remove(&index);
             self.open.remove(&earlier);
         }
         *step.counts.of(end) += 1;
+        step.allowed.extend(is_allowed.then_some(index));
+        step.exit_code = outcome.exit_code;
         if end.is_none() {
             self.open.insert(id, step_id);
         }
+    }
+
+    /// Finishes a ready step without further tasks.
+    fn finish(&mut self, step: StepId, phase: Phase) {
+        let mut changed = Vec::new();
+        self.ready.remove(&step);
+        self.finish_or_release(step, phase, &mut changed);
+        changed.into_iter().for_each(|step| self.update(step));
     }
 
     /// Finishes a step if nothing of it is left, and passes that on to its dependents.
     fn update(&mut self, step: StepId) {
         let mut changed = vec![step];
         while let Some(id) = changed.pop() {
-            let (total, is_halted) = (self.total(id), self.is_halted(id));
-            let step = &mut self.steps[id];
+            let step = &self.steps[id];
             if step.phase == Phase::Waiting && step.awaited == 0 {
                 let phase = self.phase_after_dependencies(id);
                 self.finish_or_release(id, phase, &mut changed);
             } else if step.phase == Phase::Released
-                && let Some(total) = total
+                && let Some(total) = self.total(id)
             {
                 self.ready.remove(&id);
-                let has_more = (step.tasks.len() as u32) < total && !is_halted;
-                if has_more {
+                let is_partial = (step.tasks.len() as u32) < total;
+                if is_partial && !self.is_halted(id) && self.may_start(id) {
                     self.startable.insert(id);
                 } else if step.counts.running == 0 {
-                    let phase = if step.counts.failed == 0 { Phase::Succeeded } else { Phase::Failed };
+                    let phase = match step.setup {
+                        Some(setup) if total == 0 => self.phase_without_targets(setup),
+                        _ if step.failures() > 0 => Phase::Failed,
+                        _ if is_partial => Phase::Stopped,
+                        _ if step.counts.failed > 0 => Phase::Tolerated,
+                        _ => Phase::Succeeded,
+                    };
                     self.finish_or_release(id, phase, &mut changed);
                 }
+            } else if step.phase == Phase::Released && step.counts.running == 0 {
+                self.ready.insert(id);
             }
         }
     }
@@ -225,10 +332,16 @@ impl Run {
     }
 
     fn phase_after_dependencies(&self, id: StepId) -> Phase {
+        let step = &self.steps[id];
+        // A cleanup that is repeated can have another outcome than the one after which its dependents have run.
+        if step.setup.is_some() || self.mode != Mode::Normal && !step.tasks.is_empty() {
+            return Phase::Released;
+        }
         let mut phase = Phase::Released;
-        for (other, on) in &self.steps[id].after {
+        for ((other, on), dependency) in step.after.iter().zip(&self.job.steps[id].after) {
             match (on, self.steps[*other].phase) {
                 (Condition::Success, Phase::Failed | Phase::Prevented) => return Phase::Prevented,
+                (Condition::Success, Phase::Unneeded) if dependency.or_skipped => {}
                 (Condition::Success, Phase::Unneeded)
                 | (Condition::Failure, Phase::Succeeded | Phase::Unneeded) => {
                     phase = Phase::Unneeded;
@@ -236,13 +349,28 @@ impl Run {
                 _ => {}
             }
         }
+        if step.after.iter().any(|(other, _)| self.steps[*other].phase == Phase::Stopped) {
+            return Phase::Stopped;
+        }
         phase
     }
 
     /// Returns true if the step starts no further items because one has failed.
     pub fn is_halted(&self, step: StepId) -> bool {
         let fan_out = self.job.steps[step].task.rules().fan_out;
-        fan_out.is_some_and(|it| it.stop_on_failure) && self.steps[step].counts.failed > 0
+        fan_out.is_some_and(|it| it.stop_on_failure) && self.failures(step) > 0
+    }
+
+    /// Returns the number of a step's unsuccessful tasks, without those whose failures it allows.
+    pub fn failures(&self, step: StepId) -> u32 {
+        self.steps[step].failures()
+    }
+
+    /// Returns the tasks that [`failures`](Self::failures) counts.
+    pub fn failed_tasks(&self, step: StepId) -> impl Iterator<Item = TaskId> {
+        let Step { tasks, allowed, .. } = &self.steps[step];
+        let failed = tasks.iter().filter(|(_, (_, end))| end.is_some_and(|end| end != TaskState::Succeeded));
+        failed.filter(|(index, _)| !allowed.contains(index)).map(|(_, (id, _))| *id)
     }
 
     /// Returns the first step from `from` on that may start and has to be [prepared](Self::prepare).
@@ -254,22 +382,31 @@ impl Run {
     pub fn next_start(&mut self) -> Option<(StepId, Option<u32>)> {
         while let Some(id) = self.startable.first().copied() {
             let parallel = self.job.steps[id].task.rules().fan_out.and_then(|it| it.parallel);
-            let (total, is_halted) = (self.total(id).unwrap_or(0), self.is_halted(id));
+            let (total, may_start) = (self.total(id).unwrap_or(0), !self.is_halted(id) && self.may_start(id));
             let step = &mut self.steps[id];
-            while step.tasks.contains_key(&step.next) {
-                step.next += 1;
-            }
-            if step.next < total && !is_halted && step.counts.running < parallel.unwrap_or(PARALLEL_DEFAULT) {
-                return Some((id, Some(step.next).filter(|_| !matches!(step.items, Some(Items::One)))));
+            let is_new = |index: &u32| !step.tasks.contains_key(index);
+            let next = match &step.targets {
+                Some(targets) => targets.range(step.next..).map(|(index, _)| *index).find(is_new),
+                None => (step.next..total).find(is_new),
+            };
+            if let Some(next) = next.filter(|_| may_start && step.phase == Phase::Released) {
+                step.next = next;
+                if step.counts.running < parallel.unwrap_or(PARALLEL_DEFAULT) {
+                    return Some((id, Some(next).filter(|_| !matches!(step.items, Some(Items::One)))));
+                }
             }
             self.startable.remove(&id);
         }
         None
     }
 
-    /// Returns the number of a step's items, once it is known.
+    /// Returns the number of a step's items, once it is known. A cleanup has only those that it has to undo.
     pub fn total(&self, step: StepId) -> Option<u32> {
-        self.steps[step].items.as_ref().map(|items| match items {
+        let step = &self.steps[step];
+        if step.setup.is_some() {
+            return step.targets.as_ref().map(|targets| targets.len() as u32);
+        }
+        step.items.as_ref().map(|items| match items {
             Items::One => 1,
             Items::List(items) => items.len() as u32,
             Items::Nodes(nodes) => nodes.len() as u32,
@@ -297,9 +434,13 @@ impl Run {
 
     /// Returns the nodes of a step on all nodes that have no task.
     pub fn remaining_nodes(&self, step: StepId) -> impl Iterator<Item = &NodeId> {
-        let Step { items, tasks, .. } = &self.steps[step];
+        let Step { items, tasks, targets, .. } = &self.steps[step];
         let nodes = if let Some(Items::Nodes(nodes)) = items { &nodes[..] } else { &[] };
-        (0..).zip(nodes).filter(|(index, _)| !tasks.contains_key(index)).map(|(_, node)| node)
+        let is_needed = move |index: &u32| targets.as_ref().is_none_or(|targets| targets.contains_key(index));
+        (0..)
+            .zip(nodes)
+            .filter(move |(index, _)| is_needed(index) && !tasks.contains_key(index))
+            .map(|(_, node)| node)
     }
 
     /// Returns the state of a step. `is_stopped` tells that the run was cancelled or has timed out.
@@ -310,8 +451,11 @@ impl Run {
             Phase::Succeeded => StepState::Succeeded,
             _ if counts.running > 0 => StepState::Running,
             Phase::Failed if !is_stopped || has_fault() => StepState::Failed,
+            Phase::Tolerated => StepState::Failed,
             Phase::Unneeded => StepState::Skipped,
-            _ if is_stopped => StepState::Cancelled,
+            _ if self.is_cleanup(step) && self.total(step) == Some(0) => StepState::Skipped,
+            Phase::Failed | Phase::Stopped => StepState::Cancelled,
+            _ if is_stopped && !self.is_cleanup(step) => StepState::Cancelled,
             Phase::Prevented => StepState::Skipped,
             Phase::Released if !tasks.is_empty() => StepState::Running,
             _ => StepState::Pending,
@@ -325,12 +469,13 @@ impl Run {
 
     /// Returns whether the run has succeeded, once all steps have finished or were skipped.
     pub fn outcome(&self) -> Option<bool> {
-        (self.finished == self.steps.len()).then(|| self.steps.iter().all(|step| step.phase != Phase::Failed))
+        let is_good = |step: &Step| !matches!(step.phase, Phase::Failed | Phase::Stopped);
+        (self.finished == self.steps.len()).then(|| self.steps.iter().all(is_good))
     }
 }
 
 /// Returns the steps that depend on any of `steps`, directly or indirectly.
-pub fn descendants(job: &Job, steps: impl IntoIterator<Item = StepId>) -> BTreeSet<StepId> {
+pub(crate) fn descendants(job: &Job, steps: impl IntoIterator<Item = StepId>) -> BTreeSet<StepId> {
     let mut dependents: BTreeMap<&str, Vec<StepId>> = BTreeMap::new();
     for (id, step) in job.steps.iter().enumerate() {
         step.after.iter().for_each(|it| dependents.entry(&it.step).or_default().push(id));
@@ -351,5 +496,8 @@ pub fn outline(step: &JobStep) -> StepOutline {
         after: step.after.clone(),
         for_each: step.for_each.is_some(),
         all_nodes: step.task.rules().fan_out.is_some_and(|it| it.all_nodes),
+        undoes: step.undoes.clone(),
+        conditional: !step.when.is_empty(),
+        allow_failure: step.allow_failure.is_some(),
     }
 }

@@ -32,7 +32,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::failures::{FailureList, GroupScope};
-use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
@@ -459,6 +459,16 @@ impl Api for ApiServer {
     async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView> {
         self.leader_supports(level::THIRD, "show runs")?;
         at_leader!(self, context, via, Read, history.run(id, query))
+    }
+
+    async fn cancel_without_cleanup(self, context: Context, via: Via, id: String) -> Result<TaskView> {
+        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::RUN_OPTIONS_ARE)).await?;
+        at_leader!(self, context, via, Write, cancel_without_cleanup(id), "cancelled")
+    }
+
+    async fn resume_run(self, context: Context, via: Via, id: String, options: Resume) -> Result<ResumePlan> {
+        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::RUN_OPTIONS_ARE)).await?;
+        at_leader!(self, context, via, Write, resume_run(id, options), "resumed")
     }
 
     async fn acknowledge(self, context: Context, via: Via, id: String, said: Said) -> Result<TaskView> {

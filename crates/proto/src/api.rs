@@ -22,7 +22,7 @@ use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
 use crate::failures::{FailureList, GroupScope};
-use crate::job::{JobList, JobName, RunQuery, RunView};
+use crate::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
 use crate::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
@@ -272,6 +272,16 @@ declare_api! {
     /// support this call and close the connection.
     #[rpc(Run, need = ReadOwn, audit = None, denied = on([id]))]
     async fn run(via: Via, id: String, query: RunQuery) -> Result<RunView, ApiError>;
+
+    /// Cancels a run together with its cleanups. Repeating the call is safe. Requires feature level 4.
+    // Only for operators, because a job's author relies on its cleanups.
+    #[rpc(CancelWithoutCleanup, need = Operate, audit = on([id]))]
+    async fn cancel_without_cleanup(via: Via, id: String) -> Result<TaskView, ApiError>;
+
+    /// Resumes a run of a job from chosen steps or with the job's current definition, or only returns the plan for doing so.
+    /// Requires feature level 4.
+    #[rpc(ResumeRun, need = Operate, audit = (!options.dry_run).then(|| describe::resume(id, options)), denied = on([id]))]
+    async fn resume_run(via: Via, id: String, options: Resume) -> Result<ResumePlan, ApiError>;
 
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
     #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]

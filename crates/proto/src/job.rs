@@ -3,10 +3,15 @@
 //! A *run* is a task without attempts. The leader creates one further task for each of its steps, and derives the run's state from
 //! these. A task that runs on all nodes is a run with a single step.
 
+mod branches;
+mod resume;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::branches::{AllowedFailures, Comparison, Operand, Test};
+pub use self::resume::{PlannedStep, Resume, ResumePlan, StepAction};
 use crate::ids::label_id;
 use crate::progress::Progress;
 use crate::schedule::ScheduleName;
@@ -132,13 +137,54 @@ pub struct JobStep {
     /// The list for whose items the step runs, as JSON: an array, or a string that is a placeholder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_each: Option<String>,
+    /// The step that this step undoes. This step is then a *cleanup*, and the other one is its *setup*.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
+    /// The comparisons that must all be true. The step is skipped otherwise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub when: Vec<Comparison>,
+    /// The failures of the step that do not fail the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_failure: Option<AllowedFailures>,
+    /// The format in which the command's standard output becomes the step's result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capture: Option<Capture>,
     /// The task to create, with placeholders.
     #[serde(serialize_with = "crate::task::without_defaults")]
     pub task: TaskSpec,
 }
 
+impl JobStep {
+    /// Creates a step that runs `task` once, without dependencies or conditions.
+    pub fn new(name: &str, task: TaskSpec) -> Self {
+        Self {
+            name: name.to_owned(),
+            after: Vec::new(),
+            for_each: None,
+            undoes: None,
+            when: Vec::new(),
+            allow_failure: None,
+            capture: None,
+            task,
+        }
+    }
+}
+
+/// The format of a command's standard output, if that is the result of its step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Capture {
+    /// An array with one string for each line that is not blank.
+    Lines,
+    /// One JSON value.
+    Json,
+    /// One string, without the final newline.
+    #[serde(other)]
+    Text,
+}
+
 /// A dependency on another step of the same job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct StepDependency {
     /// The name of the other step.
@@ -146,6 +192,9 @@ pub struct StepDependency {
     /// The required outcome. The dependent step is skipped if it is not met.
     #[serde(default)]
     pub on: Condition,
+    /// Whether the condition `success` is also met if the other step was skipped although nothing failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub or_skipped: bool,
 }
 
 /// Options for a task or step that runs once for each node or item.
@@ -179,17 +228,24 @@ pub struct StepOf {
     /// The position of the item or node in the step's list, starting at 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
-    /// The node, if the step runs on all nodes.
+    /// The node on which the task must run: for a step on all nodes, for a cleanup, and for the retries of a step that has a
+    /// cleanup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// The number of times that the run had been retried when the task was created.
     #[serde(default)]
     pub round: u32,
+    /// The step that the task undoes, if the task is a cleanup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
+    /// Whether another step undoes this step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_cleanup: bool,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
 pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf {
-    StepOf { run, job, step, index: None, node: None, round: 0 }
+    StepOf { run, job, step, index: None, node: None, round: 0, undoes: None, has_cleanup: false }
 }
 
 /// The jobs of the cluster.
@@ -235,6 +291,15 @@ pub struct StepOutline {
     pub for_each: bool,
     /// Whether the step runs once on each matching node.
     pub all_nodes: bool,
+    /// The step that this step undoes, if this step is a cleanup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
+    /// Whether the step runs only if the comparisons of its `when` key are true.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub conditional: bool,
+    /// Whether some or all failures of the step do not fail the run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_failure: bool,
 }
 
 /// The state and the times of a run.
@@ -280,7 +345,7 @@ pub struct RunView {
     pub params: BTreeMap<String, String>,
     /// The number of times that the run has been retried.
     pub round: u32,
-    /// The steps, in the order of the definition that the run began with.
+    /// The steps, in the order of the run's definition.
     pub steps: Vec<StepView>,
 }
 
@@ -300,6 +365,9 @@ pub struct StepView {
     pub succeeded: u32,
     /// The number of tasks that finished unsuccessfully.
     pub failed: u32,
+    /// Whether the step has failed, but only in ways that its definition allows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failure_allowed: bool,
     /// The time at which the first attempt was assigned, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
@@ -325,7 +393,7 @@ pub enum StepState {
     Succeeded,
     /// A task of the step finished unsuccessfully.
     Failed,
-    /// The step did not run because the condition of a dependency was not met.
+    /// The step did not run because one of its conditions was not met, or because it had nothing to undo.
     Skipped,
     /// The run was cancelled or timed out before the step finished.
     Cancelled,

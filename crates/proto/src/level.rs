@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 use crate::api::{ApiError, ApiErrorKind};
+use crate::job::JobStep;
 use crate::schedule::ScheduleSpec;
 use crate::task::TaskSpec;
 
@@ -66,6 +67,10 @@ pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
 /// Description of [jobs](crate::job), which require [`THIRD`], as an argument for [`Levels::require`].
 pub const JOBS_ARE: &str = "jobs";
 
+/// Description of the calls that cancel and resume runs with options, which require [`FOURTH`], as an argument for
+/// [`Levels::require`].
+pub const RUN_OPTIONS_ARE: &str = "the options for cancelling and resuming runs";
+
 /// Name of the archive's features in messages.
 pub const HISTORY_ARE: &str = "history and trends";
 
@@ -94,6 +99,18 @@ pub fn of_task(spec: &TaskSpec) -> Option<(u32, &'static str)> {
 /// Like [`of_task`], for the first of the tasks that require the highest level.
 pub fn of_tasks<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Option<(u32, &'static str)> {
     specs.into_iter().filter_map(of_task).min_by_key(|(level, _)| std::cmp::Reverse(*level))
+}
+
+/// Returns a description of a step's key that requires [`FOURTH`], if it has one.
+pub fn fourth_level_key(step: &JobStep) -> Option<&'static str> {
+    let keys = [
+        (step.undoes.is_some(), "cleanup steps (undoes)"),
+        (!step.when.is_empty(), "conditional steps (when)"),
+        (step.allow_failure.is_some(), "allowed failures (allow_failure)"),
+        (step.after.iter().any(|it| it.or_skipped), "dependencies with the condition success_or_skipped"),
+        (step.capture.is_some(), "results from standard output (capture)"),
+    ];
+    keys.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
 }
 
 /// Like [`of_task`], for a schedule and its task.

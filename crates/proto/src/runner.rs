@@ -81,6 +81,9 @@ pub struct StartContext {
     pub inputs: Option<String>,
     /// Whether the command can return a result in [`Outcome::result`].
     pub wants_result: bool,
+    /// The format of the command's standard output, if that is the result. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capture: Option<crate::job::Capture>,
     /// Whether the outcome is to include [`Outcome::tail`].
     pub wants_tail: bool,
 }

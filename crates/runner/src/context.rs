@@ -11,10 +11,11 @@ mod result;
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, fcntl};
+use proto::job::Capture;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::result::ResultError;
@@ -64,6 +65,9 @@ pub(crate) struct ContextFiles {
     pub(crate) dir: PathBuf,
     pub(crate) has_inputs: bool,
     pub(crate) wants_result: bool,
+    /// The format of the standard output, if that is the result. It is then redirected to the result file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) capture: Option<Capture>,
 }
 
 impl ContextFiles {
@@ -82,6 +86,14 @@ impl ContextFiles {
         chown(&self.dir, user, group)
     }
 
+    /// Creates the result file if the standard output is captured, and returns it for writing. Must be called before the task runs.
+    pub(crate) fn captured_output(&self) -> io::Result<Option<File>> {
+        // Appending keeps the order if a program also opens `/dev/stdout`.
+        let create =
+            |_| File::options().append(true).create_new(true).mode(0o600).open(self.dir.join(RESULT_FILE));
+        self.capture.map(create).transpose()
+    }
+
     /// Returns the environment variables with the paths of the files. Must be called in the task's own process, after it has
     /// switched users. `opened` is the directory, opened before the switch.
     pub(crate) fn variables(&self, opened: Option<&File>) -> Vec<(&'static str, PathBuf)> {
@@ -89,7 +101,7 @@ impl ContextFiles {
         let dir = opened.filter(is_unreachable).and_then(inherited_path).unwrap_or_else(|| self.dir.clone());
         let files = [
             (self.has_inputs, INPUTS_VARIABLE, INPUTS_FILE),
-            (self.wants_result, RESULT_VARIABLE, RESULT_FILE),
+            (self.wants_result && self.capture.is_none(), RESULT_VARIABLE, RESULT_FILE),
         ];
         let files = files.into_iter().filter(|(exists, ..)| *exists);
         files.map(|(_, variable, name)| (variable, dir.join(name))).collect()
@@ -98,7 +110,11 @@ impl ContextFiles {
     /// Returns the task's result as JSON, or `None` if there is none. `user` is the task's user ID if it is not the daemon's.
     /// Blocking.
     pub(crate) fn result(&self, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
-        if self.wants_result { result::read(&self.dir.join(RESULT_FILE), user) } else { Ok(None) }
+        if self.wants_result {
+            result::read(&self.dir.join(RESULT_FILE), user, self.capture)
+        } else {
+            Ok(None)
+        }
     }
 }
 

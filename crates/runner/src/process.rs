@@ -128,7 +128,7 @@ pub(crate) async fn run(
         is_standalone,
         reports,
     } = params;
-    let StartContext { variables, inputs, wants_result, wants_tail } = context;
+    let StartContext { variables, inputs, wants_result, capture, wants_tail } = context;
     let clock = Arc::clone(&control.clock);
     let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
     let permit = loop {
@@ -161,6 +161,7 @@ pub(crate) async fn run(
         dir: dir.join(store::CONTEXT),
         has_inputs,
         wants_result,
+        capture,
     });
     let mut order = StartFile {
         attempt,

@@ -7,7 +7,6 @@ use proto::runner::StartContext;
 use proto::schedule::Origin;
 use proto::task::TaskState;
 use proto::worker::TaskResult;
-use serde_json::Value;
 use task_engine::Engine;
 use task_store::Task;
 
@@ -36,12 +35,17 @@ impl Runs {
             if let Some((index, item)) =
                 of.index.and_then(|index| Some((index, run?.item(run?.step_id(&of.step)?, index)?)))
             {
-                set("ITEM", item_text(item));
+                set("ITEM", item);
                 set("ITEM_INDEX", index.to_string());
             }
         }
+        let step = task.step_of().and_then(|of| {
+            let run = &self.active.get(&of.run)?.run;
+            run.job().steps.get(run.step_id(&of.step)?)
+        });
         StartContext {
             variables,
+            capture: step.and_then(|step| step.capture),
             inputs: self.step_inputs(engine, task).map(Input::to_json),
             wants_result: task.step_of().is_some(),
             wants_tail: false,
@@ -70,9 +74,4 @@ impl Runs {
         };
         inputs.into_iter().map(convert).collect()
     }
-}
-
-/// Returns an item as a command receives it: a string as it is, and anything else as JSON.
-pub(crate) fn item_text(item: &Value) -> String {
-    item.as_str().map_or_else(|| item.to_string(), str::to_owned)
 }

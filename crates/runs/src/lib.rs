@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  queued ──locks free──▶ running ──all steps finished──▶ succeeded, failed
-//!    ▲                       └─cancel, timeout─▶ cancelling ──no step unfinished──▶ cancelled, timed_out
+//!    ▲                       └─cancel, timeout─▶ cancelling ──cleanups finished──▶ cancelled, timed_out
 //!    └── retry: the next round
 //! ```
 //!
@@ -13,10 +13,16 @@
 //! it contains the cause of each step and of the run's final state.
 //!
 //! **Invariant:** a run holds its locks, and counts as unfinished for its schedule, until all of its tasks have finished.
+//!
+//! **Invariant:** a run that has started finishes only after its cleanups, unless an operator skips them. A resumed run completes
+//! the remaining cleanups in a round of their own, so no other round begins with a setup in effect.
 
 mod configure;
 mod context;
+mod finish;
+mod load;
 mod nodes;
+mod resume;
 mod rounds;
 mod steps;
 #[cfg(test)]
@@ -35,6 +41,7 @@ use self::nodes::Roster;
 
 pub use self::configure::{current_jobs, examine_jobs, removal_notes};
 pub use self::nodes::Health;
+pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};
 
 /// A run's position in the order of submission, and its ID.

@@ -21,7 +21,7 @@ const UNAVAILABLE_MS: u64 = 30_000;
 const MISSING_MS: u64 = 15_000;
 
 /// The beginning of the names of a run's entries that list nodes.
-const NODES_PREFIX: &str = "nodes/";
+pub(crate) const NODES_PREFIX: &str = "nodes/";
 
 /// `Ok` if a node is responding, or the reason why it counts as lost.
 pub type Health = Result<(), &'static str>;
@@ -56,7 +56,7 @@ pub(crate) struct Roster {
     missing_since_ms: BTreeMap<NodeId, u64>,
     /// The nodes that the cluster listed as absent at the last scan.
     listed: BTreeSet<NodeId>,
-    /// The unfinished tasks of steps on all nodes, each with the time since which its node has been unavailable.
+    /// The unfinished tasks that must run on one node, or will have to once they start, each with the time since which its node has been unavailable.
     pinned: BTreeMap<TaskId, Option<u64>>,
 }
 
@@ -70,7 +70,7 @@ impl Roster {
 
     /// Makes a task fail if it must run on one node and that node remains unavailable.
     pub(crate) fn watch(&mut self, task: &Task) {
-        if task.step_of().is_some_and(|step| step.node.is_some()) {
+        if task.step_of().is_some_and(|step| step.node.is_some() || step.has_cleanup) {
             self.pinned.insert(task.id(), None);
         }
     }
@@ -221,5 +221,6 @@ impl Runs {
 
 /// Returns the name of the run's entry that lists the nodes of a step. A step that is resumed keeps its list.
 pub(crate) fn nodes_entry(record: &RunRecord, step: StepId) -> String {
-    format!("{NODES_PREFIX}{step}/{}", record.valid_from(step))
+    let definition = if record.definition == 0 { String::new() } else { format!("/{}", record.definition) };
+    format!("{NODES_PREFIX}{step}/{}{definition}", record.valid_from(step))
 }

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_engine::{Annotation, Control, Definition, Engine, Now};
+use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{EventCursor, Task, TaskEvent};
 
+use crate::load::load_run;
 use crate::nodes::Health;
-use crate::steps::{load_run, timeout_ms};
+use crate::resume::next_record;
+use crate::steps::timeout_ms;
 use crate::{Active, Position, Runs};
 
 /// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
@@ -161,29 +163,11 @@ impl Runs {
         self.stop_steps(engine, now, id);
     }
 
-    /// Begins the next round of a finished run that is being retried. The unsuccessful tasks no longer count, and neither does
-    /// anything downstream of them.
+    /// Begins the next round of a finished run that is being retried.
     fn next_round(&mut self, engine: &mut Control<'_>, id: TaskId) {
-        let Some(task) = engine.db().get(id) else { return };
-        let Some(mut record) = task.run.as_deref().cloned() else { return };
-        if let Some(Definition { job, .. }) = engine.definition(id) {
-            let failed = engine
-                .db()
-                .steps_of(task)
-                .filter(|step| step.first_outcome() != TaskState::Succeeded || step.has_lost_result());
-            let failed = failed.filter_map(Task::step_of).filter(|step| step.round == record.round);
-            let names: BTreeSet<&str> = failed.map(|step| step.step.as_str()).collect();
-            let failed = (0..)
-                .zip(&job.steps)
-                .filter(|(_, step)| names.contains(step.name.as_str()))
-                .map(|(id, _)| id);
-            record.valid_from.resize(job.steps.len(), 0);
-            for step in jobs::descendants(&job, failed) {
-                record.valid_from[step] = record.round + 1;
-            }
-        }
-        (record.round, record.is_timed_out) = (record.round + 1, false);
         self.prune_nodes(engine, id);
-        engine.annotate(id, Annotation::Round(record));
+        if let Some((record, _)) = engine.db().get(id).map(|task| next_record(engine, task)) {
+            engine.annotate(id, Annotation::Round(record));
+        }
     }
 }

@@ -1,17 +1,19 @@
-//! The progress of a run: creating and stopping the tasks of its steps, and finishing it.
+//! The progress of a run: creating and stopping the tasks of its steps.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jobs::{Run, StepId};
+use proto::TaskId;
 use proto::job::{ITEMS_MAX, Job};
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
-use proto::{NodeId, TaskId};
-use task_engine::{Annotation, Control, Definition, Engine, Now, why_finished};
+use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
+use crate::finish::finish_run;
+use crate::load::{first_outcome, is_on_all_nodes, load_run, mode, prepare_stored};
 use crate::nodes::nodes_entry;
+use crate::resume::next_record;
 use crate::{Active, Position, Runs};
 
 /// Number of unfinished tasks of one run. It bounds the work of cancelling the run.
@@ -24,6 +26,8 @@ const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(600);
 enum Obstacle {
     /// Other steps of the job occupy its allowance in the log. They will free it, so the run waits without a timeout.
     LogFull,
+    /// A cleanup waits for an attempt to terminate, which its fence limits.
+    OpenAttempt,
     Other(String),
 }
 
@@ -47,9 +51,10 @@ impl Runs {
             let Some(Active { run, .. }) = self.active.get_mut(&of.run).map(Box::as_mut) else {
                 continue;
             };
-            let state = task.first_outcome();
-            let Some(step) = run.finished(of.index, id, state) else { continue };
-            let halts = state != TaskState::Succeeded && run.is_halted(step) && run.counts(step).failed == 1;
+            let outcome = first_outcome(task);
+            let Some(step) = run.finished(of.index, id, outcome) else { continue };
+            let halts =
+                outcome.state != TaskState::Succeeded && run.is_halted(step) && run.failures(step) == 1;
             let id = parent.id();
             self.due.insert((parent.order(), id));
             if halts {
@@ -90,22 +95,40 @@ impl Runs {
         let Some(task) = engine.db().get(id) else { return };
         let Some(mut active) = self.active.remove(&id) else { return };
         let is_running = task.state() == TaskState::Running;
+        active.run.restrict(mode(task));
         let parent =
             Parent { id, spec: task.spec.clone(), record: task.run.as_deref().cloned().unwrap_or_default() };
-        let obstacle = is_running
-            .then(|| self.create_steps(engine, now, &parent, &mut active.run, room, work).err())
-            .flatten();
+        let obstacle = self.create_steps(engine, now, &parent, &mut active.run, room, work).err();
         let is_idle = active.run.open().len() == 0;
         let since = active.obstacle.take().filter(|_| is_idle).map_or(now.at, |(_, since)| since);
         active.obstacle = obstacle.map(|obstacle| match obstacle {
             Obstacle::LogFull => ("the task log budget is exhausted".to_owned(), now.at),
+            Obstacle::OpenAttempt => ("an attempt of an earlier step is being terminated".to_owned(), now.at),
             Obstacle::Other(reason) => (reason, since),
         });
 
-        let has_timed_out =
-            active.obstacle.as_ref().is_some_and(|(_, since)| now.at.since(*since) >= OBSTACLE_TIMEOUT);
-        if is_idle && (!is_running || has_timed_out || active.run.outcome().is_some()) {
-            return finish_run(engine, now, id, *active);
+        let has_timed_out = is_idle
+            && active.obstacle.as_ref().is_some_and(|(_, since)| now.at.since(*since) >= OBSTACLE_TIMEOUT);
+        let has_cleanups = (0..active.run.job().steps.len()).any(|step| active.run.is_cleanup(step));
+        if has_timed_out && has_cleanups {
+            // The stop must be in the log before a cleanup is, or the next leader could start the step after the cleanup.
+            let obstacle = active.obstacle.take().map(|(obstacle, _)| obstacle);
+            engine.annotate(id, Annotation::Round(RunRecord { obstacle, ..parent.record }));
+            _ = engine.cancel(now, id);
+        } else if has_timed_out {
+            return finish_run(engine, now, id, *active, false);
+        } else if is_idle && let Some(has_succeeded) = active.run.outcome() {
+            let is_clean =
+                parent.record.cleans_up.is_some() && active.run.pending_cleanups().next().is_none();
+            let next = engine.db().get(id).filter(|_| is_clean).map(|task| next_record(engine, task));
+            match next.filter(|(_, repeats)| *repeats || !has_succeeded) {
+                Some((record, _)) if is_running => {
+                    engine.annotate(id, Annotation::Round(record));
+                    active.run = engine.db().get(id).map_or(active.run, |task| load_run(engine, task));
+                    self.due.insert(position);
+                }
+                next => return finish_run(engine, now, id, *active, has_succeeded && next.is_none()),
+            }
         }
         if active.obstacle.is_some() {
             self.postponed.insert(position);
@@ -133,15 +156,24 @@ impl Runs {
             let (step, index, problem) = if let Some((step, index)) = run.next_start() {
                 // The inputs are the same for all tasks of a step.
                 let is_first = run.tasks(step, 0).next().is_none();
+                if is_first && run.is_cleanup(step) && has_open_attempts(engine, run) {
+                    return Err(Obstacle::OpenAttempt);
+                }
                 match is_first.then(|| run.inputs(step, &|id| engine.step_result(id))) {
                     Some(Err(problem)) => (step, None, Some(problem)),
                     _ => (step, index, None),
                 }
             } else if let Some(step) = run.next_ready(from) {
-                let nodes = jobs::outline(&run.job().steps[step])
-                    .all_nodes
+                if run.is_cleanup(step) || !run.may_start(step) {
+                    prepare_stored(engine, run, step, None);
+                    from = 0;
+                    continue;
+                }
+                let selected = run.select(step, &|id| engine.step_result(id));
+                let nodes = (selected == Ok(true) && is_on_all_nodes(run, step))
                     .then(|| self.select_nodes(engine, now, &run.job().steps[step].task));
                 let prepared = match nodes.transpose() {
+                    _ if selected != Ok(true) => selected.map(drop),
                     Err(reason) => {
                         (from, awaited) = (step + 1, Some(reason));
                         continue;
@@ -170,27 +202,12 @@ impl Runs {
                 Some(problem) => (run.unfilled_task(step, index, own, parent.record.round), Some(problem)),
                 None => run.task(step, index, own, parent.record.round),
             };
-            // The queue may be full of runs, so each can always have one task.
-            let bytes = spec.payload.len() as u64;
-            let admitted = if run.open().len() == 0 {
-                engine.check_quota(&spec.kind, bytes)
+            if run.is_cleanup(step) {
+                // A cleanup is always admitted. The admitted tasks of its setup limit its number.
+                *room = room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
             } else {
-                engine.check_room(&spec)
-            };
-            admitted.map_err(|_| {
-                Obstacle::Other(format!(
-                    "the queue is full, or the quota for kind {:?} is exhausted",
-                    spec.kind
-                ))
-            })?;
-            // The space of a run's finished steps is freed only if the run continues.
-            let has_steps =
-                || engine.db().get(parent.id).is_some_and(|it| engine.db().steps_of(it).next().is_some());
-            let must_continue = || has_steps() || engine.is_exempt(parent.id);
-            let left = engine.admit_bytes(*room, &spec, record_bytes(&spec) + bytes);
-            *room = left
-                .or_else(|| (run.open().len() == 0 && must_continue()).then_some(0))
-                .ok_or(Obstacle::LogFull)?;
+                *room = admit(engine, parent.id, &spec, run.open().len() == 0, *room)?;
+            }
             *work -= 1;
             self.create_step(engine, now, run, (step, index), spec, problem);
         }
@@ -221,125 +238,28 @@ impl Runs {
     }
 }
 
-/// Rebuilds the state of a run from its definition and from the tasks that it has created.
-pub(crate) fn load_run(engine: &Engine, task: &Task) -> Run {
-    let mut run = if task.spec.rules().job.is_some() {
-        // A run has no definition only if it has failed for that reason.
-        let Definition { job, params } = engine.definition(task.id()).unwrap_or_default();
-        Run::new(job, params)
-    } else {
-        Run::on_all_nodes(&task.spec)
-    };
-    let record = task.run.as_deref().cloned().unwrap_or_default();
-    let needed: BTreeSet<_> =
-        run.job().steps.iter().flat_map(|step| &step.after).map(|it| &it.step).collect();
-    let lists = (0..run.job().steps.len())
-        .map(|step| engine.db().entry(Owner::Task(task.id()), &nodes_entry(&record, step)));
-    let lists: Vec<Option<Vec<NodeId>>> = lists.collect();
-    let tasks = engine.db().steps_of(task).filter_map(|child| {
-        let of = child.step_of()?;
-        let step = run.step_id(&of.step)?;
-        let state = if of.round == record.round { child.first_outcome() } else { child.state() };
-        let is_kept = state == TaskState::Succeeded
-            && of.round >= record.valid_from(step)
-            && !(child.has_lost_result() && needed.contains(&of.step));
-        // Nodes may have been removed from the list since an earlier round.
-        let index = match &of.node {
-            Some(node) => Some(lists[step].as_ref()?.iter().position(|it| it == node)? as u32),
-            None => of.index,
-        };
-        (of.round == record.round || is_kept).then_some((step, index, child.id(), state))
-    });
-    run.restore(tasks.collect::<Vec<_>>());
-    // A step that cannot be prepared from the log remains ready.
-    let (mut tried, mut from) = (BTreeSet::new(), 0);
-    while let Some(step) = run.next_ready(from) {
-        from = step + 1;
-        let nodes = lists[step].clone();
-        if tried.insert(step)
-            && nodes.is_some() == jobs::outline(&run.job().steps[step]).all_nodes
-            && run.prepare(step, nodes, &|id| engine.step_result(id)).is_ok()
-        {
-            from = 0;
-        }
-    }
-    run
+/// Returns the room that is left in the log after the new task of a step. `is_idle` tells that its run has no unfinished task.
+fn admit(engine: &Engine, run: TaskId, spec: &TaskSpec, is_idle: bool, room: u64) -> Result<u64, Obstacle> {
+    // The queue may be full of runs, so each can always have one task.
+    let bytes = spec.payload.len() as u64;
+    let admitted = if is_idle { engine.check_quota(&spec.kind, bytes) } else { engine.check_room(spec) };
+    admitted.map_err(|_| {
+        Obstacle::Other(format!("the queue is full, or the quota for kind {:?} is exhausted", spec.kind))
+    })?;
+    // The space of a run's finished steps is freed only if the run continues.
+    let has_steps = || engine.db().get(run).is_some_and(|it| engine.db().steps_of(it).next().is_some());
+    let must_continue = || has_steps() || engine.is_exempt(run);
+    let left = engine.admit_bytes(room, spec, record_bytes(spec) + bytes);
+    left.or_else(|| (is_idle && must_continue()).then_some(0)).ok_or(Obstacle::LogFull)
 }
 
-fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active) {
-    let Some(task) = engine.db().get(id) else { return };
-    let run = &active.run;
-    let failure = first_failure(engine, run);
-    let (state, note) = match (run.outcome(), task.state()) {
-        (Some(true), _) => (TaskState::Succeeded, None),
-        (_, TaskState::Cancelling) if task.run.as_ref().is_some_and(|run| run.is_timed_out) => {
-            let timeout = Duration::from_millis(timeout_ms(task, run.job()).unwrap_or(0));
-            let step = failure
-                .and_then(Task::step_of)
-                .map_or_else(String::new, |of| format!(" at step {}", of.step));
-            (
-                TaskState::TimedOut,
-                Some(format!("the run exceeded its timeout of {}{step}", text::seconds(timeout))),
-            )
-        }
-        (_, TaskState::Cancelling) => (TaskState::Cancelled, None),
-        (Some(false), _) => (TaskState::Failed, failure.map(|failure| failure_note(run, failure))),
-        (None, _) => {
-            let obstacle = active.obstacle.as_ref().map_or("", |(obstacle, _)| obstacle);
-            (TaskState::Failed, Some(format!("cannot create the next step: {obstacle}")))
-        }
-    };
-    let tail = failure.and_then(|failure| engine.output_tail(failure.id()));
-    if let Some(tail) = tail.filter(|_| state.is_failure()) {
-        engine.annotate(id, Annotation::Output(tail));
-    }
-    if state == TaskState::Succeeded {
-        let result = run.final_result(&|id| engine.step_result(id));
-        engine.annotate(id, Annotation::Result(result.ok()));
-    }
-    engine.annotate(id, Annotation::Progress(Progress::default()));
-    engine.finish_run(now, active.claim, state, note.as_deref());
-}
-
-/// Returns the task whose failure came first, or else the first cancelled one. Within its step, a task that ran takes
-/// precedence, so that an absent node does not hide the error and the output of another.
-fn first_failure<'a>(engine: &'a Engine, run: &Run) -> Option<&'a Task> {
-    let steps = (0..run.job().steps.len()).filter(|step| run.counts(*step).failed > 0);
-    let failed =
-        steps.flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| *end != Some(TaskState::Succeeded));
-    let failed = failed.filter_map(|(_, id, _)| engine.db().get(id));
-    let mut failed: Vec<_> = failed.collect();
-    failed.sort_by_key(|task| (!task.first_outcome().is_failure(), task.finished_ms, task.order()));
-    let (first, step) = (*failed.first()?, |task: &'a Task| task.step_of().map(|of| &of.step));
-    let ran = |task: &&'a Task| {
-        step(task) == step(first) && task.first_outcome().is_failure() && !task.has_not_run()
-    };
-    Some(failed.into_iter().find(ran).unwrap_or(first))
-}
-
-/// Describes why the task of a step counts as unsuccessful.
-pub(crate) fn step_failure(task: &Task) -> String {
-    if task.state() == TaskState::Succeeded {
-        format!(
-            "the task reported success only after it had become {}; retry the run to continue",
-            task.first_outcome()
-        )
-    } else {
-        why_finished(task).0
-    }
-}
-
-fn failure_note(run: &Run, failure: &Task) -> String {
-    let Some(of) = failure.step_of() else { return step_failure(failure) };
-    let counts = run.step_id(&of.step).map(|step| (run.counts(step).succeeded, run.total(step).unwrap_or(0)));
-    let (succeeded, total) = counts.unwrap_or_default();
-    let what = if of.job.is_some() { format!("step {}", of.step) } else { "the task".to_owned() };
-    let place = match (&of.node, of.index) {
-        (Some(node), _) => format!(" on {node} ({succeeded} of {total} nodes succeeded)"),
-        (None, Some(index)) => format!(" for item {index} ({succeeded} of {total} items succeeded)"),
-        (None, None) => String::new(),
-    };
-    format!("{what} failed{place}: {}", step_failure(failure))
+/// Returns true if a task has finished although one of its attempts may still run. A late success has this effect.
+fn has_open_attempts(engine: &Engine, run: &Run) -> bool {
+    let ended =
+        (0..run.job().steps.len()).flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| end.is_some());
+    ended
+        .filter_map(|(_, id, _)| engine.db().get(id))
+        .any(|task| task.attempts.iter().any(|it| it.end.is_none()))
 }
 
 /// Returns the number of finished steps, or of finished items if the run has a single step.

@@ -22,13 +22,8 @@ struct Leader {
 impl Leader {
     /// Starts `RUN` of a job in which step `b` follows step `a`, and which allows one run at a time.
     fn new() -> Self {
-        let step = |name: &str, after| JobStep {
-            name: name.to_owned(),
-            after,
-            for_each: None,
-            task: TaskSpec::new("noop", vec![]),
-        };
-        let after = vec![StepDependency { step: "a".to_owned(), on: Condition::Success }];
+        let step = |name: &str, after| JobStep { after, ..JobStep::new(name, TaskSpec::new("noop", vec![])) };
+        let after = vec![StepDependency { step: "a".to_owned(), on: Condition::Success, or_skipped: false }];
         let job =
             Job { steps: vec![step("a", vec![]), step("b", after)], concurrency: Some(1), ..Job::default() };
         let mut leader = Self::elect(Log::default());

@@ -13,8 +13,9 @@ use task_store::Task;
 use text::excerpt;
 
 use crate::Runs;
-use crate::context::item_text;
-use crate::steps::{load_run, progress, step_failure};
+use crate::finish::step_failure;
+use crate::load::load_run;
+use crate::steps::progress;
 
 /// Number of schedules that a job lists.
 const SCHEDULES_MAX: usize = 20;
@@ -60,17 +61,7 @@ impl Runs {
             }
         };
         let steps = &run.job().steps;
-        let selected = query.step.as_deref().map(|name| {
-            run.step_id(name).ok_or_else(|| {
-                let near = text::nearest(name, steps.iter().map(|step| step.name.as_str()));
-                let hint = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-                ApiError::new(
-                    ApiErrorKind::NotFound,
-                    format!("run {} has no step {:?}{hint}", task.id(), excerpt(name, 64)),
-                )
-            })
-        });
-        let selected = selected.transpose()?;
+        let selected = query.step.as_deref().map(|name| find_step(run, task.id(), name)).transpose()?;
         let steps = (0..steps.len()).map(|step| {
             let tasks = match selected {
                 Some(selected) if selected == step => run.tasks(step, query.offset).take(TASKS_MAX).collect(),
@@ -83,7 +74,8 @@ impl Runs {
         let current = task.spec.rules().job.as_ref().and_then(|name| engine.job(name).ok());
         if let Some(note) = view.note.as_mut().filter(|_| current.is_some_and(|job| job != run.job())) {
             note.push_str(
-                "; the job has changed since this run began, and only a new run uses the new definition",
+                "; the job has changed since this run began, and only a new run or taskd job resume \
+                 --current-definition uses the new definition",
             );
         }
         Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
@@ -115,13 +107,32 @@ impl Runs {
         } else {
             why_step(step)
         };
-        let lead = match task.run.as_ref().is_some_and(|run| run.is_timed_out) {
-            true => "the run exceeded its timeout and is being stopped".to_owned(),
-            false if task.state() == TaskState::Cancelling => "the run is being cancelled".to_owned(),
-            false => format!("{} finished", progress(&active.run).message.unwrap_or_default()),
+        let record = task.run.as_deref().cloned().unwrap_or_default();
+        let lead = match record.obstacle {
+            _ if record.is_timed_out => "the run exceeded its timeout and is being stopped".to_owned(),
+            Some(obstacle) => {
+                format!("the run is being stopped because it cannot create the next step ({obstacle})")
+            }
+            None if task.state() == TaskState::Cancelling => "the run is being cancelled".to_owned(),
+            None if record.cleans_up.is_some() => {
+                "the run completes its cleanups before it resumes".to_owned()
+            }
+            None => format!("{} finished", progress(&active.run).message.unwrap_or_default()),
         };
+        let setup = step.step_of().and_then(|of| of.undoes.as_ref());
+        let name =
+            setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
         (format!("{lead}; {name}: {why}"), Some(format!("taskd job status {}", task.id())))
     }
+}
+
+/// Returns the step with this name, or an error that suggests another.
+pub(crate) fn find_step(run: &Run, id: TaskId, name: &str) -> Result<StepId, ApiError> {
+    run.step_id(name).ok_or_else(|| {
+        let near = text::nearest(name, run.job().steps.iter().map(|step| step.name.as_str()));
+        let hint = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
+        ApiError::new(ApiErrorKind::NotFound, format!("run {id} has no step {:?}{hint}", excerpt(name, 64)))
+    })
 }
 
 /// Returns all jobs, or the one with this name.
@@ -186,7 +197,7 @@ fn step_view(
         Some(StepTask {
             id,
             index,
-            item: run.item(step, index).map(|item| excerpt(&item_text(item), ITEM_BYTES_MAX)),
+            item: run.item(step, index).map(|item| excerpt(&item, ITEM_BYTES_MAX)),
             node: pinned.or_else(|| task.attempts.last().map(|attempt| attempt.node.clone())),
             state: end.unwrap_or(task.state()),
             attempt_count: task.attempt_count,
@@ -205,6 +216,7 @@ fn step_view(
         running: counts.running,
         succeeded: counts.succeeded,
         failed: counts.failed,
+        failure_allowed: run.is_failure_allowed(step),
         started_ms: all.clone().filter_map(first_start_ms).min(),
         finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
         tasks: tasks.collect(),

@@ -188,10 +188,10 @@ impl Timeline {
         for entry in entries.iter().rev().filter(had_effect) {
             let event = match entry.call.as_str() {
                 "submit" | "schedule_order" => self.nearest(entry, |event| event.what == What::Submitted),
-                "retry" | "retry_with_dependents" | "retry_ignoring_dependencies" => {
+                "retry" | "retry_with_dependents" | "retry_ignoring_dependencies" | "resume_run" => {
                     self.nearest(entry, |event| event.what == What::Queued)
                 }
-                "cancel" => self
+                "cancel" | "cancel_without_cleanup" => self
                     .nearest(entry, |event| event.what == What::CancelAsked)
                     .or_else(|| self.nearest(entry, |event| event.state == Some(TaskState::Cancelled))),
                 _ => None,

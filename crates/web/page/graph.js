@@ -70,11 +70,15 @@ function move(event) {
 }
 
 /** @type {(step: StepOutline) => string} */
-const dependencies = ({ after }) => (after.length > 0 ? `after ${after.map(({ step, on }) => (on && CONDITIONS[on] ? `${step} (${CONDITIONS[on]})` : step)).join(", ")}` : "");
+const dependencies = ({ after }) => (after.length > 0 ? `after ${after.map(({ step, on, or_skipped }) => (or_skipped ? `${step} (or skipped)` : on && CONDITIONS[on] ? `${step} (${CONDITIONS[on]})` : step)).join(", ")}` : "");
 
 /** Describes how a step fans out, or returns an empty string.
  * @type {(step: StepOutline) => string} */
 export const fanOut = ({ for_each, all_nodes }) => (for_each ? "for each item" : all_nodes ? "on all nodes" : "");
+
+/** Describes whether a step is a cleanup, is conditional or may fail, or returns an empty string.
+ * @type {(step: StepOutline) => string} */
+export const role = ({ undoes, conditional, allow_failure }) => [undoes && `undoes ${undoes}`, conditional && "conditional", allow_failure && "may fail"].filter(Boolean).join(", ");
 
 /** Draws the graph. `describe(step)` returns the step's `detail` line and optionally its `icon`, `state` and `href`. The graph is a
  * single tab stop, which is the `selected` step or else the first one.

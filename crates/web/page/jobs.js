@@ -3,7 +3,7 @@ import { get, now, part } from "./api.js";
 import { reads, want } from "./cluster.js";
 import { runForm } from "./form.js";
 import { count, duration, plural, span, when } from "./format.js";
-import { fanOut, graph } from "./graph.js";
+import { fanOut, graph, role } from "./graph.js";
 import { archiveLinks, bar, factList, head, loading, named, nothing as empty, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { history, schedules } from "./schedules.js";
 import { BAD, state } from "./states.js";
@@ -102,7 +102,7 @@ function row({ name, description, schedules: names, recent }) {
 }
 
 /** @type {(step: StepOutline) => { detail: string }} */
-const describe = (step) => ({ detail: [step.kind !== "exec" && step.kind, fanOut(step)].filter(Boolean).join(" ") || "command" });
+const describe = (step) => ({ detail: [role(step), [step.kind !== "exec" && step.kind, fanOut(step)].filter(Boolean).join(" ")].filter(Boolean).join(" · ") || "command" });
 
 /** @type {() => Html} */
 export function job() {

@@ -62,7 +62,7 @@ const copies = (id) => [s.task?.view, ...(s.failed ?? []), found.ids.get(id)].fi
 
 const jobOf = (id) => copies(id).map((task) => task.job ?? task.spec?.rules?.job).find(Boolean);
 
-const sureOfRun = () => agreed("Cancel this run?", "Running steps are terminated, and no further steps start. You can resume the run later.", "Cancel this run", true);
+const sureOfRun = () => agreed("Cancel this run?", "Running steps are terminated, and no further steps start, except for cleanups. You can resume the run later.", "Cancel this run", true);
 
 const sure = (what, tasks) => {
   const verb = what === "cancel" ? "Cancel" : "Retry";

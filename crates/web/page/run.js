@@ -63,8 +63,8 @@ function stepGraph(all) {
     const more = !fanOut(view.step) ? duration(view, now()) : view.total > 0 ? `${count(view.succeeded)}/${count(view.total)}` : "";
     const detail = view.failed > 0 && fanOut(view.step)
       ? `${count(view.failed)} of ${count(view.total)} failed`
-      : [view.state, more].filter(Boolean).join(" · ");
-    return { icon: sign(view.state), detail, state: view.state, href: toStep(name) };
+      : [view.failure_allowed ? "failed (allowed)" : view.state, view.step.undoes ? `undoes ${view.step.undoes}` : more].filter(Boolean).join(" · ");
+    return { icon: sign(view.state), detail, state: view.failure_allowed ? "" : view.state, href: toStep(name) };
   };
   return graph(all.map(({ step }) => step), describe, selectedStep()?.step.name);
 }
@@ -78,7 +78,7 @@ function timeline(all) {
   /** @type {(view: StepView) => Html} */
   const row = (view) => html`<tr class=${view === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toStep(view.step.name)} aria-current=${view === selected ? "step" : nothing}>${view.step.name}</a></th>
-    <td>${state(view.state)}</td>
+    <td>${view.failure_allowed ? state(view.state, "failed (allowed)") : state(view.state)}</td>
     <td class="wide dim">${fanOut(view.step) ? counts(view) : nothing}</td>
     <td class="number">${duration(view, now())}</td>
     <td class="bar">${barOf(view)}</td>

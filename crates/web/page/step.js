@@ -6,7 +6,7 @@ import { get, now } from "./api.js";
 import { outcome, tries } from "./attempts.js";
 import { reads } from "./cluster.js";
 import { count, duration, plural } from "./format.js";
-import { fanOut } from "./graph.js";
+import { fanOut, role } from "./graph.js";
 import { advice, bar, head, named, progress, toTask } from "./parts.js";
 import { BAD, isFinal, state } from "./states.js";
 import { s } from "./store.js";
@@ -29,7 +29,7 @@ export function selectedStep() {
   const all = s.run?.steps ?? [];
   /** @type {(name: string | undefined) => StepView | undefined} */
   const find = (name) => all.find(({ step }) => step.name === name);
-  return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed"));
+  return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed" && !view.failure_allowed));
 }
 
 /** Returns what has been read for the selected step, if anything.
@@ -64,7 +64,7 @@ reads("step", async () => {
   /** @type {(tasks: StepTask[] | null) => StepTask | undefined} */
   const find = (tasks) => tasks?.find((task) => task.index === index);
   const known = before?.index === index && before?.round === run.round ? before.task : null;
-  const id = (find(page) ?? find(view.tasks))?.id ?? known?.id ?? (index < view.total ? find(await list(index))?.id : undefined);
+  const id = (find(page) ?? find(view.tasks))?.id ?? known?.id ?? (index < view.total || view.step.undoes ? find(await list(index))?.id : undefined);
   /** @type {TaskView | null} */
   const task = id && known?.id === id && isFinal(known.state) ? known : id ? await get(`tasks/${id}`) : null;
   /** @type {Why | null} */
@@ -97,9 +97,15 @@ export function timeScale(all) {
 /** @type {Partial<Record<string, string>>} */
 const WITHOUT_TASKS = {
   pending: "This step has not started yet.",
-  skipped: "This step was skipped because the condition of a dependency was not met.",
+  skipped: "This step was skipped because one of its conditions was not met.",
   cancelled: "The run was cancelled or timed out before this step started.",
   succeeded: "This step had no items or nodes to run on.",
+};
+
+/** @type {Partial<Record<string, string>>} */
+const CLEANUP_WITHOUT_TASKS = {
+  skipped: "This cleanup was skipped because the step that it undoes did not start.",
+  cancelled: "An operator skipped this cleanup, so the step that it undoes remains in effect.",
 };
 
 /** @type {() => Html} */
@@ -113,9 +119,10 @@ export function stepPanel() {
     <div class="heading">
       <h2>${s.run.task.spec.rules?.job ? html`<small>Step</small> ${step.name}` : "Nodes"}</h2> ${state(view.state)}
       <span class="dim">${fanOut(step) ? counts(view) : duration(view, now())}</span>
+      ${role(step) ? html`<span class="dim">${role(step)}</span>` : nothing}
       ${task && !fanOut(step) ? details(task) : nothing}
     </div>
-    ${view.tasks.length === 0 ? html`<p class="dim">${WITHOUT_TASKS[view.state] ?? nothing}</p>` : fanOut(step) ? items(view) : nothing}
+    ${view.tasks.length === 0 ? html`<p class="dim">${(step.undoes ? CLEANUP_WITHOUT_TASKS[view.state] : undefined) ?? WITHOUT_TASKS[view.state] ?? nothing}</p>` : fanOut(step) ? items(view) : nothing}
     ${view.remaining_nodes?.length ? html`<p class="dim more">Not started on ${view.remaining_nodes.join(", ")}</p>` : nothing}
     ${task ? taskPanel(view, task) : nothing}
   </section>`;

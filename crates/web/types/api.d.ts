@@ -80,9 +80,12 @@ interface Param {
 interface StepOutline {
   name: string;
   kind: string;
-  after: { step: string; on?: string }[];
+  after: { step: string; on?: string; or_skipped?: boolean }[];
   for_each: boolean;
   all_nodes: boolean;
+  undoes?: string;
+  conditional?: boolean;
+  allow_failure?: boolean;
 }
 
 interface RunSummary extends Timed {
@@ -123,6 +126,7 @@ interface StepView extends Timed {
   succeeded: number;
   failed: number;
   remaining_nodes?: string[];
+  failure_allowed?: boolean;
 }
 
 interface RunView {

@@ -13,7 +13,7 @@ use super::{Common, parse_pair, parse_prefix};
 /// Run jobs and inspect their runs.
 ///
 /// Jobs are defined in the cluster configuration. A run is a task: cancel it with `taskd task cancel`, and resume it at its
-/// failed steps with `taskd task retry`.
+/// failed steps with `taskd task retry`. `taskd job resume` has further options.
 #[derive(Debug, Args)]
 #[command(subcommand_required = true, arg_required_else_help = true, after_long_help = JSON_HELP)]
 pub(crate) struct JobArgs {
@@ -30,19 +30,22 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   run                 {\"id\", \"existing\": bool}
   runs                {\"runs\": [SUMMARY with \"job\"…]}
   status, run --wait  RUN
+  resume              {\"run\", \"cleanups\": [NAME…], \"outdated\": bool,
+                       \"steps\": [{\"name\", \"action\", \"changed\": bool}…]}
   JOB      {\"name\", \"description\", \"params\": [PARAM…], \"steps\": [OUTLINE…],
             \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…]}
   PARAM    {\"name\", \"description\", \"type\", \"default\", \"choices\", \"pattern\",
             \"min\", \"max\", \"allow_dash\"}
-  OUTLINE  {\"name\", \"kind\", \"after\": [{\"step\", \"on\"}…], \"for_each\": bool,
-            \"all_nodes\": bool}
+  OUTLINE  {\"name\", \"kind\", \"after\": [{\"step\", \"on\", \"or_skipped\"}…],
+            \"for_each\": bool, \"all_nodes\": bool, \"undoes\", \"conditional\",
+            \"allow_failure\"}
   SUMMARY  {\"id\", \"state\", \"owner\", \"submitted_ms\", \"started_ms\",
             \"finished_ms\"}
   RUN      {\"task\": see taskd task --help, \"params\", \"round\": number of
             retries, \"steps\": [STEP…]}
   STEP     {\"step\": OUTLINE, \"state\", \"total\", \"running\", \"succeeded\",
             \"failed\", \"started_ms\", \"finished_ms\", \"tasks\": [ITEM…],
-            \"remaining_nodes\"}
+            \"remaining_nodes\", \"failure_allowed\"}
   ITEM     {\"id\", \"index\", \"item\", \"node\", \"state\", \"attempt_count\",
             \"submitted_ms\", \"started_ms\", \"finished_ms\", \"progress\",
             \"reason\", \"result\": the first 512 bytes}
@@ -87,6 +90,16 @@ Examples:
 RUN can also be a task that was submitted with --all-nodes. A step with for_each
 lists only unsuccessful items, up to 20; use --step to list all of its items.")]
     Status(StatusArgs),
+    /// Resume an unsuccessful run from a chosen step or with the current definition, and show which steps will run
+    #[command(after_help = "\
+Examples:
+  taskd job resume 3f2a --dry-run
+  taskd job resume 3f2a --from extract
+  taskd job resume 3f2a --current-definition
+
+Failed steps and their dependents always run again, and so does a step that a
+cleanup has undone if they rely on it. The command requires the operator role.")]
+    Resume(ResumeArgs),
     /// Print the output of one step of a run
     #[command(after_help = "\
 Examples:
@@ -158,6 +171,22 @@ pub(crate) struct StatusArgs {
     /// Wait for the run to finish, and exit like `taskd job run --wait`
     #[arg(long)]
     pub(crate) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ResumeArgs {
+    /// ID of the run, or a unique prefix of at least 4 digits
+    #[arg(value_name = "RUN", value_parser = parse_prefix)]
+    pub(crate) run: String,
+    /// Also repeat this step and the steps that depend on it, even if they have succeeded (repeatable)
+    #[arg(long, value_name = "STEP")]
+    pub(crate) from: Vec<String>,
+    /// Continue with the job's current definition instead of the run's own
+    #[arg(long)]
+    pub(crate) current_definition: bool,
+    /// Show which steps would run, without resuming the run
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Args)]

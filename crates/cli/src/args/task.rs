@@ -213,6 +213,9 @@ pub(crate) struct CancelArgs {
     /// Also cancel matching tasks that runs have created for their steps and nodes; a run treats a cancelled step as failed
     #[arg(long, requires = "filter", conflicts_with_all = ["id", "job"])]
     pub(crate) steps: bool,
+    /// For a run of a job, also cancel its cleanup steps, so that its setups remain in effect; requires the operator role
+    #[arg(long, conflicts_with = "filter")]
+    pub(crate) skip_cleanup: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,6 +1,6 @@
 //! Formats jobs and lists of runs as text.
 
-use proto::job::{JobName, JobView, Param, ParamType, RunSummary, StepOutline};
+use proto::job::{JobName, JobView, Param, ParamType, ResumePlan, RunSummary, StepAction, StepOutline};
 use proto::task::Condition;
 use text::date_in_seconds;
 
@@ -45,6 +45,24 @@ pub(super) fn job(job: &JobView) -> String {
     parts.push(table(&["STEP", "KIND", "RUNS", "AFTER"], &steps));
     parts.push(runs(job.recent.iter().map(|run| (&job.name, run)), false));
     parts.join("\n\n")
+}
+
+/// Formats the work of each step in a resumed run.
+pub(super) fn plan(plan: &ResumePlan) -> String {
+    let rows = plan.steps.iter().map(|step| {
+        let action = match (plan.cleanups.contains(&step.name), step.action) {
+            (true, StepAction::Keep) => "run first",
+            (true, _) => "run first, and again after its setup",
+            (false, StepAction::Keep) => "keep",
+            (false, StepAction::Continue) => "run the remaining items or nodes",
+            (false, StepAction::Conditional) => "run if its conditions are met",
+            (false, StepAction::Run) => "run",
+        };
+        let definition = if step.changed { "changed" } else { "unchanged" };
+        let tone = if action == "keep" { Tone::Plain } else { Tone::Busy };
+        (tone, vec![step.name.clone(), definition.to_owned(), action.to_owned()])
+    });
+    table(&["STEP", "DEFINITION", "ACTION"], &rows.collect::<Vec<_>>())
 }
 
 /// Formats a table of runs. With `is_history`, it shows their finish times instead of their ages.
@@ -103,13 +121,20 @@ fn step(step: &StepOutline) -> Row {
         (_, true) => "on all nodes",
         _ => "once",
     };
+    let traits = [
+        step.undoes.as_ref().map(|setup| format!("undoes {setup}")),
+        step.conditional.then(|| "conditional".to_owned()),
+        step.allow_failure.then(|| "may fail".to_owned()),
+    ];
+    let runs = traits.into_iter().flatten().fold(runs.to_owned(), |all, next| format!("{all}, {next}"));
     let after = step.after.iter().map(|dependency| match dependency.on {
+        Condition::Success if dependency.or_skipped => format!("{} (or skipped)", dependency.step),
         Condition::Success => dependency.step.clone(),
         Condition::Failure => format!("{} (failure)", dependency.step),
         Condition::Always => format!("{} (always)", dependency.step),
     });
     let after = after.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(none);
-    (Tone::Plain, vec![step.name.clone(), step.kind.clone(), runs.to_owned(), after])
+    (Tone::Plain, vec![step.name.clone(), step.kind.clone(), runs, after])
 }
 
 fn none() -> String {

@@ -61,8 +61,9 @@ pub(crate) fn steps(run: &RunView, all_items: bool) -> String {
 fn step_row(step: &StepView) -> Row {
     let only = step.tasks.first().filter(|_| !fans_out(step));
     let done = if step.total == 0 { none() } else { format!("{}/{}", step.succeeded, step.total) };
+    let setup = step.step.undoes.as_ref().map(|setup| format!(" (undoes {setup})"));
     let cells = vec![
-        step.step.name.clone(),
+        format!("{}{}", step.step.name, setup.unwrap_or_default()),
         state(step),
         done,
         elapsed(step.started_ms, step.finished_ms),
@@ -115,6 +116,7 @@ fn task_rows(run: &RunView, step: &StepView, all_items: bool) -> Vec<Row> {
 /// Returns a step's state. A plain step whose task is waiting or has timed out has the more precise state of that task.
 pub(super) fn state(step: &StepView) -> String {
     match (step.state, step.tasks.first()) {
+        _ if step.failure_allowed => "failed (allowed)".to_owned(),
         (StepState::Running | StepState::Failed, Some(task)) if !fans_out(step) => task.state.to_string(),
         (state, _) => state.to_string(),
     }
@@ -124,6 +126,7 @@ pub(super) fn tone(step: &StepView) -> Tone {
     match step.state {
         StepState::Running => Tone::Busy,
         StepState::Succeeded => Tone::Good,
+        StepState::Failed if step.failure_allowed => Tone::Plain,
         StepState::Failed => Tone::Bad,
         StepState::Pending | StepState::Skipped | StepState::Cancelled => Tone::Plain,
     }

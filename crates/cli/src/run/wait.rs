@@ -69,7 +69,8 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
         output::say(&format!("taskd: run {id} succeeded in {}", output::duration(&run.task)));
         return Exit::Ok;
     }
-    let tasks = run.steps.iter().flat_map(|step| step.tasks.iter().map(move |task| (step, task)));
+    let steps = run.steps.iter().filter(|step| !step.failure_allowed);
+    let tasks = steps.flat_map(|step| step.tasks.iter().map(move |task| (step, task)));
     let mut failed: Vec<_> = tasks.filter(|(_, task)| task.state.is_failure()).collect();
     failed.sort_by_key(|(_, task)| task.finished_ms);
     let mut exit = Exit::Own;

@@ -1,19 +1,27 @@
-//! `step.NAME` and `defaults` of a job: task options, dependencies and `for_each`.
+//! `step.NAME` and `defaults` of a job: task options, dependencies, and the keys that only steps have.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use proto::job::{JobStep, STEPS_MAX, StepDependency};
+use proto::job::{Capture, JobStep, STEPS_MAX, StepDependency};
 use proto::task::{Condition, TaskSpec};
 use sections::{Field, Problems};
 use task_spec::{EXEC, Scope, Shape};
 
-use super::{Place, entries};
+use super::{Place, branches, entries};
 use crate::keys::Keys;
 use crate::task::{self, Setting};
 
-pub(crate) const CONDITIONS: [(&str, Condition); 3] =
-    [("success", Condition::Success), ("failure", Condition::Failure), ("always", Condition::Always)];
+/// The conditions of dependencies, each with its [`StepDependency::or_skipped`].
+pub(crate) const CONDITIONS: [(&str, (Condition, bool)); 4] = [
+    ("success", (Condition::Success, false)),
+    ("success_or_skipped", (Condition::Success, true)),
+    ("failure", (Condition::Failure, false)),
+    ("always", (Condition::Always, false)),
+];
+
+pub(crate) const CAPTURES: [(&str, Capture); 3] =
+    [("text", Capture::Text), ("lines", Capture::Lines), ("json", Capture::Json)];
 
 /// The kinds that every node can run. A step of any other kind runs on a worker by default.
 const BUILT_IN_KINDS: [&str; 3] = [EXEC, "sleep", "noop"];
@@ -22,7 +30,8 @@ const BUILT_IN_KINDS: [&str; 3] = [EXEC, "sleep", "noop"];
 const OF_RUNS: [&str; 4] = ["job", "param", "at", "idempotency_key"];
 
 /// The options that define the work of one step, and so cannot be defaults.
-const OF_ONE_STEP: [&str; 4] = ["command", "kind", "payload", "name"];
+const OF_ONE_STEP: [&str; 8] =
+    ["command", "kind", "payload", "name", "undoes", "when", "allow_failure", "capture"];
 
 /// Reads the task options that apply to all steps of a job.
 pub(super) fn defaults<'a, 'i>(job: &mut Keys<'_, 'a, 'i, '_>) -> Vec<Setting<'a, 'i>> {
@@ -44,8 +53,7 @@ pub(super) fn read<'a, 'i>(
     problems: &mut Problems<'_>,
 ) -> (JobStep, Place<'a, 'i>) {
     let before = problems.count();
-    let task = TaskSpec::new("noop", Vec::new());
-    let mut step = JobStep { name: name.to_owned(), after: Vec::new(), for_each: None, task };
+    let mut step = JobStep::new(name, TaskSpec::new("noop", Vec::new()));
     let Some(mut section) = field.table(problems, "a table such as { command = [\"backup\"] }") else {
         return (step, Place { key: field.key.clone(), span, fields: Vec::new(), has_errors: true });
     };
@@ -55,7 +63,13 @@ pub(super) fn read<'a, 'i>(
     // An invalid list becomes an empty one, so that `{item}` causes no further errors.
     let list = keys.take("for_each").map(|field| task::json(&field, keys.problems));
     step.for_each = list.map(|json| json.map_or_else(|| "[]".to_owned(), |json| json.to_string()));
-    let settings = with_defaults(settings(&mut keys, &[]), defaults, step.for_each.is_some());
+    let undoes = keys.take("undoes").and_then(|field| field.text(keys.problems, "the name of a step"));
+    step.undoes = undoes.map(str::to_owned);
+    step.when = keys.take("when").map(|field| branches::when(&field, keys.problems)).unwrap_or_default();
+    step.allow_failure =
+        keys.take("allow_failure").and_then(|field| branches::allow_failure(&field, keys.problems));
+    step.capture = keys.word("capture", &CAPTURES);
+    let settings = with_defaults(settings(&mut keys, &[]), defaults, &step);
     step.task = task::build(&mut keys, &settings);
     if !BUILT_IN_KINDS.contains(&step.task.kind.as_str()) && value(&settings, "worker").is_none() {
         task_spec::spec::worker(&mut step.task, true);
@@ -84,13 +98,16 @@ fn reject(keys: &mut Keys<'_, '_, '_, '_>, names: &[&'static str], message: &str
 fn with_defaults<'a, 'i>(
     mut own: Vec<Setting<'a, 'i>>,
     defaults: &[Setting<'a, 'i>],
-    has_items: bool,
+    step: &JobStep,
 ) -> Vec<Setting<'a, 'i>> {
     let kind = value(&own, "kind").unwrap_or(EXEC);
     let (is_command, is_built_in) = (kind == EXEC, BUILT_IN_KINDS.contains(&kind));
-    let fans_out = has_items || value(&own, "all_nodes").or(value(defaults, "all_nodes")) == Some("true");
+    let fans_out =
+        step.for_each.is_some() || value(&own, "all_nodes").or(value(defaults, "all_nodes")) == Some("true");
     for default in defaults {
         let applies = match default.option.name {
+            // A cleanup follows its setup instead.
+            "all_nodes" | "parallel" | "stop_on_failure" if step.undoes.is_some() => false,
             "parallel" | "stop_on_failure" => fans_out,
             "worker" => !is_built_in,
             _ => is_command || default.option.scope != Scope::Command,
@@ -120,12 +137,14 @@ fn after(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<StepDependen
     if !field.value.get_ref().is_table() {
         let names = field.list(problems, STEPS_MAX, wanted);
         let names = names.iter().filter_map(|name| name.text(problems, "the name of a step"));
-        return names.map(|name| StepDependency { step: name.to_owned(), on: Condition::Success }).collect();
+        return names
+            .map(|name| StepDependency { step: name.to_owned(), ..StepDependency::default() })
+            .collect();
     }
     let conditions = entries(Some(field.clone()), STEPS_MAX, wanted, problems).into_iter();
-    let dependencies = conditions.map(|(name, _, on)| StepDependency {
-        step: name.to_owned(),
-        on: crate::keys::word(&on, &CONDITIONS, problems).unwrap_or_default(),
+    let dependencies = conditions.map(|(name, _, on)| {
+        let (on, or_skipped) = crate::keys::word(&on, &CONDITIONS, problems).unwrap_or_default();
+        StepDependency { step: name.to_owned(), on, or_skipped }
     });
     dependencies.collect()
 }

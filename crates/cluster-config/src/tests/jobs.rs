@@ -140,3 +140,41 @@ fn a_subscription_to_a_condition_requires_the_fourth_level_and_appears_in_the_di
         assert!(crate::diff(&Default::default(), &config.workload).concat().contains(key));
     }
 }
+
+#[test]
+fn every_error_in_a_cleanup_or_a_branch_has_its_line() {
+    let errors = parse(include_str!("wrong-flow.toml"), NOW_MS).expect_err("invalid");
+    insta::assert_snapshot!(errors.to_string());
+}
+
+#[test]
+fn each_key_for_cleanups_and_branches_requires_the_fourth_level_and_appears_in_the_diff() {
+    for (keys, shown) in [
+        ("undoes = 'a'", r#"undoes "a""#),
+        (
+            "when = { value = '{steps.a}', less_than = 0.5 }",
+            r#"when [{ value = "{steps.a}", less_than = 0.5 }]"#,
+        ),
+        ("allow_failure = [3]", "allow_failure [3]"),
+        ("after = { a = 'success_or_skipped' }", r#"after { a = "success_or_skipped" }"#),
+        ("capture = 'lines'", r#"capture "lines""#),
+    ] {
+        let config =
+            good(&format!("[job.j]\nstep.a.command = ['a']\nstep.b = {{ command = ['b'], {keys} }}"));
+        assert_eq!(config.workload_level().0, level::FOURTH, "{keys}");
+        let lines = diff(&Default::default(), &config.workload);
+        assert!(lines.contains(&format!("job j: step b: {shown}")), "{lines:#?}");
+    }
+}
+
+#[test]
+fn a_cleanup_follows_the_fan_out_of_its_setup_and_replaces_always() {
+    let text = "[job.backup]\ndefaults = { all_nodes = true, parallel = 1, stop_on_failure = true }\n\
+                step.a = { command = ['a'], parallel = 2 }\nstep.b = { command = ['b'], undoes = 'a' }";
+    let config = good(text);
+    let fan_out = backup(&config).steps[1].task.rules().fan_out.expect("inherited");
+    assert_eq!((fan_out.all_nodes, fan_out.parallel, fan_out.stop_on_failure), (true, Some(2), false));
+    assert_eq!(config.job_warnings(), [""; 0]);
+    let warnings = good(&text.replace("undoes = 'a'", "after = { a = 'always' }")).job_warnings();
+    assert!(matches!(&warnings[..], [one] if one.starts_with("job.backup.step.b.after: ")), "{warnings:?}");
+}

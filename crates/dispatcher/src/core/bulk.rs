@@ -309,6 +309,10 @@ impl Core {
             BulkAction::Cancel if self.db().get(id).is_some_and(|it| it.state() == TaskState::Cancelling) => {
                 Ok(())
             }
+            BulkAction::Cancel if self.db().get(id).is_some_and(Task::is_cleanup) => Err(ApiError::new(
+                ApiErrorKind::Conflict,
+                format!("task {id} is a cleanup, which can be cancelled only by its ID"),
+            )),
             BulkAction::Cancel => self.engine.cancel_task(now, id),
             BulkAction::Retry => {
                 self.engine.retry_task(now, id, bulk.unmet).map(|()| _ = bulk.retried.insert(id))

@@ -2,7 +2,7 @@
 
 use notices::Notices;
 use proto::api::ApiError;
-use proto::job::{RunQuery, RunView};
+use proto::job::{Resume, ResumePlan, RunQuery, RunView};
 use proto::permit::Permit;
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
 use proto::task::TaskView;
@@ -23,6 +23,25 @@ impl Core {
         self.engine.retry_task(now, id, Unmet::Reject)?;
         self.runs.observe(&mut self.engine.control());
         self.engine.view(id)
+    }
+
+    /// Resumes a run of a job with options, or only returns the plan for doing so.
+    ///
+    /// # Errors
+    /// The options do not apply to the run, or there is one of the errors of [`retry`](Self::retry).
+    pub(crate) fn resume_run(
+        &mut self,
+        now: Now,
+        prefix: &str,
+        options: &Resume,
+    ) -> Result<ResumePlan, ApiError> {
+        let (plan, resumption) = runs::plan_resume(&self.engine, prefix, options)?;
+        if !options.dry_run {
+            self.engine.retry_task(now, plan.run, Unmet::Reject)?;
+            resumption.store(&mut self.engine.control());
+            self.runs.observe(&mut self.engine.control());
+        }
+        Ok(plan)
     }
 
     pub(crate) fn authorize_schedule_order(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::NodeId;
 use proto::api::ApiError;
-use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::Notice;
 use proto::operate::Said;
 use proto::task::TaskView;
@@ -31,6 +31,22 @@ impl Handle {
             Ok(RunView { task: driver.as_recorded(view.task), ..view })
         })
         .await
+    }
+
+    /// Cancels a run together with its cleanups. Returns the run once that is stored durably.
+    ///
+    /// # Errors
+    /// The task is not a run of a job, or there is one of the errors of [`cancel`](Self::cancel).
+    pub async fn cancel_without_cleanup(&self, id: String) -> Result<TaskView, ApiError> {
+        self.change(move |driver, now| driver.core.engine.cancel_without_cleanup(now, &id)).await
+    }
+
+    /// Resumes a run with options, or only returns the plan for doing so.
+    ///
+    /// # Errors
+    /// The options do not apply to the run, or there is one of the errors of [`retry`](Self::retry).
+    pub async fn resume_run(&self, id: String, options: Resume) -> Result<ResumePlan, ApiError> {
+        self.change(move |driver, now| driver.core.resume_run(now, &id, &options)).await
     }
 
     /// Acknowledges the failure of a task. Returns the task once that is stored durably.

@@ -2,35 +2,42 @@
 
 use std::collections::BTreeSet;
 
-use proto::job::{ITEMS_MAX, Job, JobStep, PAYLOAD_BYTES_MAX, Param, ParamType, StepDependency};
-use proto::task::{Condition, ExecPayload};
+use proto::job::{ITEMS_MAX, Job, JobStep, Operand, PAYLOAD_BYTES_MAX, Param, ParamType, StepDependency};
+use proto::task::ExecPayload;
 use serde_json::Value;
 
 use super::commands::{self, Argument};
-use super::{Report, dependencies};
+use super::{EXEC, Report, dependencies};
 use crate::params;
 use crate::placeholder::{Placeholder, Source};
 
-/// The kind of the steps that run commands.
-const EXEC: &str = "exec";
-
-/// Makes each step depend on the success of the steps whose results it uses, unless it already depends on them.
-pub fn add_implied_dependencies(job: &mut Job) {
+/// Makes each step depend on the success of the steps whose results or exit codes it uses, unless it already depends on them.
+pub(super) fn add_dependencies(job: &mut Job) {
     let names: BTreeSet<_> = job.steps.iter().map(|step| step.name.clone()).collect();
-    for step in &mut job.steps {
+    for step in job.steps.iter_mut().filter(|step| step.undoes.is_none()) {
         let payload = match command(step) {
             Some(command) => command.argv.into(),
             None => payload_json(&step.task.payload).unwrap_or(Value::Null),
         };
         let list = step.for_each.as_deref().and_then(|json| serde_json::from_str::<String>(json).ok());
-        for text in list.as_deref().into_iter().chain(Texts::of(&payload).strings) {
-            if let Some(Placeholder { source: Source::Step(name), .. }) = Placeholder::parse(text)
-                && names.contains(name)
-                && step.after.iter().all(|dependency| dependency.step != name)
-            {
-                step.after.push(StepDependency { step: name.to_owned(), on: Condition::Success });
+        let used = list.as_deref().into_iter().chain(Texts::of(&payload).strings).filter_map(step_in);
+        let compared = step.when.iter().filter_map(|it| match &it.operand {
+            Operand::Value(text) => step_in(text),
+            Operand::ExitCode(name) => Some(name.as_str()),
+        });
+        for name in used.chain(compared).filter(|name| names.contains(*name)) {
+            if step.after.iter().all(|dependency| dependency.step != name) {
+                step.after.push(StepDependency { step: name.to_owned(), ..StepDependency::default() });
             }
         }
+    }
+}
+
+/// Returns the step to whose result a placeholder refers.
+fn step_in(text: &str) -> Option<&str> {
+    match Placeholder::parse(text)?.source {
+        Source::Step(name) => Some(name),
+        Source::Param(_) | Source::Item => None,
     }
 }
 
@@ -45,7 +52,10 @@ pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
             None => scope.check_payload(report),
         }
     }
-    if let Some(Err(error)) = step.for_each.as_deref().map(|json| scope.check_list(json)) {
+    // A cleanup has the list of its setup.
+    if let Some(Err(error)) =
+        step.for_each.as_deref().filter(|_| step.undoes.is_none()).map(|json| scope.check_list(json))
+    {
         report.add("for_each", error);
     }
     let keys = rules.keys.as_deref();
@@ -209,6 +219,10 @@ impl Scope<'_> {
                 Err(format!("cannot use {text}: the items of a list parameter are strings"))
             }
             Source::Step(name) if !is_defined => Err(dependencies::unknown(self.job, name)),
+            Source::Step(_) if self.step.undoes.is_some() => Err(format!(
+                "a cleanup cannot use {text}, because it also runs after a failure: read the result of its setup, if \
+                 there is one, from its inputs"
+            )),
             Source::Step(name) if self.step.after.iter().all(|dependency| dependency.step != name) => {
                 Err(format!("{text} requires a dependency on step {name}"))
             }

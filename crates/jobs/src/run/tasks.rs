@@ -10,13 +10,16 @@ use serde_json::Value;
 
 use super::{Items, Run, StepId};
 use crate::placeholder::unescape;
-use crate::{Placeholder, Source};
+use crate::{Placeholder, Source, json};
 
 /// The kind of the tasks that run commands.
 const EXEC: &str = "exec";
 
 /// Maximum length of the run's part of a task's name, in bytes. It leaves room for the step and the node.
 const NAME_BYTES_MAX: usize = 120;
+
+/// The priority of a cleanup that specifies none. It is the highest, so that a backlog does not leave a setup in effect.
+const CLEANUP_PRIORITY: i32 = 100;
 
 impl Run {
     /// Builds the task for one item of a prepared step. `run` is the run's own task, and `round` the number of its retries.
@@ -75,15 +78,28 @@ impl Run {
             (None, Some(index)) => format!("{base}[{index}]"),
             (None, None) => base.to_owned(),
         });
+        let target = self.steps[id].targets.as_ref().and_then(|it| it.get(&index.unwrap_or(0))?.clone());
+        if target.is_some() {
+            // The node may have lost a label since the setup ran.
+            task.labels.clear();
+            task.rules
+                .iter_mut()
+                .filter_map(|rules| rules.placing.as_mut())
+                .for_each(|it| it.require.clear());
+        }
+        let node = node.or(target);
         task.labels.extend(node.iter().map(|node| (NODE_LABEL.to_owned(), node.to_string())));
         task.owner.clone_from(&of.owner);
         if task.priority == 0 {
-            task.priority = of.priority;
+            task.priority = if self.is_cleanup(id) { CLEANUP_PRIORITY } else { of.priority };
         }
         let rules = task.rules.get_or_insert_default();
         rules.fan_out = None;
+        // An allowed exit code is an answer, which a retry would not change.
+        rules.permanent_exit_codes.extend(step.allow_failure.iter().flat_map(|it| &it.exit_codes));
         let mut of = step_of(run, job, step.name.clone());
         (of.index, of.node, of.round) = (index, node, round);
+        (of.undoes, of.has_cleanup) = (step.undoes.clone(), self.steps[id].has_cleanup);
         rules.step = Some(Box::new(of));
         task
     }
@@ -91,27 +107,30 @@ impl Run {
     /// Returns the placeholders in the command or the payload of a step.
     pub(super) fn placeholders(&self, step: StepId) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
-        if let Some(mut payload) = template(&self.job.steps[step].task).filter(|_| self.has_placeholders) {
+        if let Some(payload) = template(&self.job.steps[step].task).filter(|_| self.has_placeholders) {
             let mut collect = |text: &str| {
                 found.extend(Placeholder::parse(text).map(|_| text.to_owned()));
                 Ok(None)
             };
             // Collecting cannot fail.
-            let _ = replace(&mut payload, &mut collect);
+            let _ = render(&payload, &mut collect);
         }
         found
     }
 
     fn fill(&self, step: StepId, index: Option<u32>, task: &TaskSpec) -> Result<Vec<u8>, String> {
         let encoded = |error: serde_json::Error| error.to_string();
-        if let Some(item) = index.and_then(|index| self.item(step, index)).filter(|_| task.kind == EXEC) {
-            argument("{item}", item)?;
+        if let Some(index) = index.filter(|_| self.job.steps[step].for_each.is_some()) {
+            let item = self.item_json(step, index).ok_or("the list of items is no longer available")?;
+            if task.kind == EXEC {
+                argument("{item}", item)?;
+            }
         }
         let mut bytes = 0;
         let mut value = |text: &str, placeholder: Placeholder<'_>| {
             let value = self.value(step, index, text, placeholder)?;
             // A placeholder can be repeated, so the limit is checked before the values add up.
-            bytes += value.to_string().len();
+            bytes += value.len();
             if bytes > 2 * PAYLOAD_BYTES_MAX {
                 return Err(format!(
                     "the step is too large after substitution (maximum {PAYLOAD_BYTES_MAX} bytes)"
@@ -145,32 +164,38 @@ impl Run {
             }
             return serde_json::to_vec(&command).map_err(encoded);
         }
-        let Some(mut payload) = template(task) else { return Ok(task.payload.clone()) };
-        let mut fill = |text: &str| match Placeholder::parse(text) {
-            Some(placeholder) => value(text, placeholder).map(Some),
-            None => Ok(unescape(text).map(Value::from)),
-        };
+        let Some(payload) = template(task) else { return Ok(task.payload.clone()) };
+        let mut is_changed = false;
+        let filled = render(&payload, &mut |text| {
+            let filled = match Placeholder::parse(text) {
+                Some(placeholder) => Some(value(text, placeholder)?),
+                None => unescape(text).map(json::string),
+            };
+            is_changed |= filled.is_some();
+            Ok(filled)
+        })?;
         // A payload without placeholders keeps its exact text.
-        if replace(&mut payload, &mut fill)? {
-            serde_json::to_vec(&payload).map_err(encoded)
-        } else {
-            Ok(task.payload.clone())
-        }
+        Ok(if is_changed { filled.into_bytes() } else { task.payload.clone() })
     }
 
+    /// Returns the value of a placeholder as JSON.
     fn value(
         &self,
         step: StepId,
         index: Option<u32>,
         text: &str,
         placeholder: Placeholder<'_>,
-    ) -> Result<Value, String> {
+    ) -> Result<String, String> {
         let value = match placeholder.source {
             Source::Param(_) => return self.param(text, placeholder),
-            Source::Item => index.and_then(|index| placeholder.select(self.item(step, index)?)),
-            Source::Step(_) => self.steps[step].values.get(text),
+            Source::Item => index.and_then(|index| self.item_json(step, index)).and_then(|item| {
+                // An item that is a line of text can contain JSON.
+                let in_line = || json::select(&json::text(item), placeholder.path).map(str::to_owned);
+                json::select(item, placeholder.path).map(str::to_owned).or_else(in_line)
+            }),
+            Source::Step(_) => self.steps[step].values.get(text).cloned(),
         };
-        value.cloned().ok_or_else(|| format!("{text} has no value"))
+        value.ok_or_else(|| format!("{text} has no value"))
     }
 }
 
@@ -186,28 +211,32 @@ fn template(task: &TaskSpec) -> Option<Value> {
     }
 }
 
-/// Replaces each string for which `with` returns a value. Returns true if there was one. The JSON parser limits the depth.
-fn replace(
-    value: &mut Value,
-    with: &mut impl FnMut(&str) -> Result<Option<Value>, String>,
-) -> Result<bool, String> {
-    match value {
-        Value::String(text) => Ok(with(text)?.map(|new| *value = new).is_some()),
-        Value::Array(items) => items.iter_mut().try_fold(false, |any, item| Ok(replace(item, with)? || any)),
-        Value::Object(fields) => {
-            fields.values_mut().try_fold(false, |any, field| Ok(replace(field, with)? || any))
+/// Returns a value as JSON, with each string replaced by the JSON that `with` returns for it, if any. The JSON parser limits the
+/// depth.
+fn render(
+    value: &Value,
+    with: &mut impl FnMut(&str) -> Result<Option<String>, String>,
+) -> Result<String, String> {
+    Ok(match value {
+        Value::String(text) => with(text)?.unwrap_or_else(|| value.to_string()),
+        Value::Array(items) => {
+            let items: Result<Vec<_>, _> = items.iter().map(|item| render(item, with)).collect();
+            format!("[{}]", items?.join(","))
         }
-        _ => Ok(false),
-    }
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(name, field)| Ok((name, render(field, with)?)));
+            json::object(fields.collect::<Result<Vec<_>, String>>()?)
+        }
+        _ => value.to_string(),
+    })
 }
 
-/// Converts a value to an argument or an environment variable: a string as it is, and anything else as JSON.
-fn argument(placeholder: &str, value: &Value) -> Result<String, String> {
-    let text = match value {
-        Value::Null => return Err(format!("{placeholder} has no value")),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
+/// Converts JSON to an argument or an environment variable: a string as it is, and anything else as JSON.
+fn argument(placeholder: &str, value: &str) -> Result<String, String> {
+    if value == "null" {
+        return Err(format!("{placeholder} has no value"));
+    }
+    let text = json::text(value);
     if text.contains('\0') {
         Err(format!("the value of {placeholder} contains a NUL character"))
     } else if text.len() > PAYLOAD_BYTES_MAX {

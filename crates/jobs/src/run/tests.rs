@@ -1,12 +1,15 @@
 use proto::job::{FanOut, Param, ParamType, StepDependency};
 use proto::task::ExecPayload;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 
 fn step(name: &str, after: &[(&str, Condition)]) -> JobStep {
-    let after = after.iter().map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on }).collect();
-    JobStep { name: name.to_owned(), after, for_each: None, task: TaskSpec::new("noop", Vec::new()) }
+    let after = after
+        .iter()
+        .map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on, or_skipped: false })
+        .collect();
+    JobStep { after, ..JobStep::new(name, TaskSpec::new("noop", Vec::new())) }
 }
 
 /// Runs a job to its end. Returns the names of the tasks in the order of their creation.
@@ -22,8 +25,12 @@ fn play(steps: Vec<JobStep>, failing: &[&str]) -> (Run, Vec<String>) {
         let id = TaskId::from_u128(names.len() as u128);
         run.created(step, index, id);
         let state = if failing.contains(&name.as_str()) { TaskState::Dead } else { TaskState::Succeeded };
-        assert_eq!(run.finished(index, id, state), Some(step));
-        assert_eq!(run.finished(index, id, TaskState::Succeeded), None, "a late success changes nothing");
+        assert_eq!(run.finished(index, id, state.into()), Some(step));
+        assert_eq!(
+            run.finished(index, id, TaskState::Succeeded.into()),
+            None,
+            "a late success changes nothing"
+        );
         names.push(name);
     }
     (run, names)
@@ -75,7 +82,7 @@ fn filled(task: TaskSpec, result: &str) -> Result<Value, String> {
     let steps = vec![step("a", &[]), JobStep { task, ..step("b", &[("a", Condition::Success)]) }];
     let job = Job { steps, params: vec![param], ..Job::default() };
     let mut run = Run::new(job, [("level".to_owned(), "7".to_owned())].into());
-    run.restore([(0, None, TaskId::from_u128(1), TaskState::Succeeded)]);
+    run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
     run.prepare(1, None, &|_| Ok(Some(result.to_owned())))?;
     let (task, problem) = run.task(1, None, (TaskId::from_u128(0), &TaskSpec::new("job", Vec::new())), 0);
     problem.map_or_else(|| Ok(serde_json::from_slice(&task.payload).unwrap()), Err)
@@ -95,6 +102,8 @@ fn values_fill_whole_arguments_and_are_never_expanded_again() {
     );
     assert_eq!(argv(&["p", "--", "{steps.a}"], "-rf"), Ok(json!(["p", "--", "-rf"])));
     assert_eq!(argv(&["p", "{steps.a}"], "1.10"), Ok(json!(["p", "1.10"])));
+    let exact = r#"{"z":1.10,"a":12345678901234567890123}"#;
+    assert_eq!(argv(&["p", "{steps.a}", "{steps.a.z}"], exact), Ok(json!(["p", exact, "1.10"])));
     for (arguments, result, error) in [
         (&["env", "--", "p", "{steps.a}"][..], "-rf", "starts with \"-\""),
         (&["p", "{steps.a}"], "-rf", "starts with \"-\""),
@@ -121,12 +130,29 @@ fn a_list_is_an_array_or_lines_and_must_have_been_returned() {
         let each =
             JobStep { for_each: Some("\"{steps.a}\"".to_owned()), ..step("b", &[("a", Condition::Success)]) };
         let mut run = Run::new(Job { steps: vec![step("a", &[]), each], ..Job::default() }, BTreeMap::new());
-        run.restore([(0, None, TaskId::from_u128(1), TaskState::Succeeded)]);
+        run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
         let prepared = run.prepare(1, None, &|_| Ok(result.map(str::to_owned)));
-        prepared.map(|()| Value::from_iter((0..).map_while(|index| run.item(1, index).cloned()))).ok()
+        prepared.map(|()| Value::from_iter((0..).map_while(|index| run.item(1, index)))).ok()
     };
     assert_eq!(items(Some(r#""a\r\n\r\nb\r""#)), Some(json!(["a", "b"])));
     assert_eq!(items(Some("1.10")), Some(json!(["1.10"])));
     assert_eq!(items(Some(r#""""#)), Some(json!([])));
-    assert_eq!((items(None), items(Some("{}"))), (None, None));
+    assert_eq!((items(None), items(Some("{}"))), (None, Some(json!(["{}"]))));
+}
+
+#[test]
+fn one_line_of_json_is_an_item_like_each_of_several() {
+    for (result, count) in [(r#"{"id":1.10}"#, 1), (r#""{\"id\":1.10}\n{\"id\":2}""#, 2)] {
+        let task = TaskSpec::new("shop.check", br#"["{item}","{item.id}"]"#.to_vec());
+        let for_each = Some("\"{steps.a}\"".to_owned());
+        let steps =
+            vec![step("a", &[]), JobStep { for_each, task, ..step("b", &[("a", Condition::Success)]) }];
+        let mut run = Run::new(Job { steps, ..Job::default() }, BTreeMap::new());
+        run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
+        run.prepare(1, None, &|_| Ok(Some(result.to_owned()))).unwrap();
+        let (task, problem) =
+            run.task(1, Some(0), (TaskId::from_u128(0), &TaskSpec::new("job", Vec::new())), 0);
+        assert_eq!((run.total(1), problem), (Some(count), None));
+        assert_eq!(str::from_utf8(&task.payload), Ok(r#"["{\"id\":1.10}",1.10]"#));
+    }
 }

@@ -7,10 +7,11 @@ use proto::job::{ITEMS_MAX, PAYLOAD_BYTES_MAX};
 use proto::task::TaskState;
 use proto::worker::INPUTS_BYTES_MAX;
 use proto::{NodeId, TaskId};
-use serde_json::Value;
+use serde_json::Number;
 use serde_json::value::RawValue;
 
-use super::{Items, Phase, Run, StepId};
+use super::{Items, Phase, Run, Step, StepId};
+use crate::json::{self, object};
 use crate::{Placeholder, Source, params};
 
 /// Returns the result of a successful task, or the reason why it is not available.
@@ -40,34 +41,16 @@ impl Run {
         nodes: Option<Vec<NodeId>>,
         results: Results<'_>,
     ) -> Result<(), String> {
-        let mut parsed = BTreeMap::new();
-        let mut resolve = |text: &str, placeholder: Placeholder<'_>| -> Result<Value, String> {
-            let Source::Step(name) = placeholder.source else { return self.param(text, placeholder) };
-            let step = self.step_id(name).ok_or_else(|| format!("{text} names an unknown step"))?;
-            let result = match parsed.entry(step) {
-                Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    let value = parse(self.result(step, results)?);
-                    new.insert(
-                        value.map_err(|error| format!("cannot use the result of step {name}: {error}"))?,
-                    )
-                }
-            };
-            let value = placeholder.select(result);
-            value.cloned().ok_or_else(|| format!("{text} does not exist in the result of step {name}"))
-        };
+        let mut known = BTreeMap::new();
+        let mut resolve =
+            |text: &str, placeholder: Placeholder<'_>| self.resolve(text, placeholder, results, &mut known);
         let items = match (nodes, &self.job.steps[id].for_each) {
             (Some(nodes), _) => Items::Nodes(nodes),
             (None, None) => Items::One,
-            (None, Some(json)) => {
-                let mut list: Value =
-                    serde_json::from_str(json).map_err(|error| format!("invalid for_each: {error}"))?;
-                if let Some((text, placeholder)) =
-                    list.as_str().and_then(|text| Some((text, Placeholder::parse(text)?)))
-                {
-                    list = resolve(text, placeholder)?;
-                }
-                Items::List(items(list)?)
+            (None, Some(list)) => {
+                let text = json::text(list);
+                let resolved = Placeholder::parse(&text).map(|it| resolve(&text, it)).transpose()?;
+                Items::List(items(resolved.as_ref().unwrap_or(list))?)
             }
         };
         let (mut values, mut bytes) = (BTreeMap::new(), 0);
@@ -77,7 +60,7 @@ impl Run {
                 continue;
             };
             let value = resolve(&text, placeholder)?;
-            bytes += value.to_string().len();
+            bytes += value.len();
             if bytes > PAYLOAD_BYTES_MAX {
                 return Err(format!(
                     "the value of {text} makes the step larger than {PAYLOAD_BYTES_MAX} bytes: read it from the step's inputs instead"
@@ -90,17 +73,40 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the typed value of a parameter.
-    pub(super) fn param(&self, text: &str, placeholder: Placeholder<'_>) -> Result<Value, String> {
-        let param = self.job.params.iter().find(|param| placeholder.source == Source::Param(&param.name));
-        let value = param.and_then(|param| Some(params::typed(param, self.params.get(&param.name)?)));
-        value.ok_or_else(|| format!("{text} has no value"))
+    /// Returns the value of a parameter or a result as JSON. `known` caches the results of steps.
+    pub(super) fn resolve(
+        &self,
+        text: &str,
+        placeholder: Placeholder<'_>,
+        results: Results<'_>,
+        known: &mut BTreeMap<StepId, String>,
+    ) -> Result<String, String> {
+        let Source::Step(name) = placeholder.source else { return self.param(text, placeholder) };
+        let step = self.step_id(name).ok_or_else(|| format!("{text} names an unknown step"))?;
+        let result = match known.entry(step) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(quote_odd_number(self.result(step, results)?)),
+        };
+        let value = json::select(result, placeholder.path).map(str::to_owned);
+        value.ok_or_else(|| format!("{text} does not exist in the result of step {name}"))
     }
 
-    /// Returns the item with this index, if the step runs for each item of a list.
-    pub fn item(&self, step: StepId, index: u32) -> Option<&Value> {
+    /// Returns the typed value of a parameter as JSON.
+    pub(super) fn param(&self, text: &str, placeholder: Placeholder<'_>) -> Result<String, String> {
+        let param = self.job.params.iter().find(|param| placeholder.source == Source::Param(&param.name));
+        let value = param.and_then(|param| Some(params::typed(param, self.params.get(&param.name)?)));
+        value.map(|it| it.to_string()).ok_or_else(|| format!("{text} has no value"))
+    }
+
+    /// Returns an item as a command receives it: a string as it is, and anything else as JSON.
+    pub fn item(&self, step: StepId, index: u32) -> Option<String> {
+        self.item_json(step, index).map(json::text)
+    }
+
+    /// Returns the item with this index as JSON, if the step runs for each item of a list.
+    pub(super) fn item_json(&self, step: StepId, index: u32) -> Option<&str> {
         match &self.steps[step].items {
-            Some(Items::List(items)) => items.get(index as usize),
+            Some(Items::List(items)) => items.get(index as usize).map(String::as_str),
             _ => None,
         }
     }
@@ -135,7 +141,7 @@ impl Run {
     /// Returns the outcomes of a step's dependencies, in the order of `after`.
     ///
     /// The tasks of a fan-out receive neither their own list nor the results of other fan-outs, because the total size would grow
-    /// with the square of the number of items.
+    /// with the square of the number of items. A cleanup receives only its setup's outcome, and never fails for lack of it.
     ///
     /// # Errors
     /// A result is not available, or the results are too large.
@@ -148,19 +154,25 @@ impl Run {
             self.job.steps[id].for_each.as_deref().and_then(|json| json.strip_prefix('"')?.strip_suffix('"'));
         let list = for_each.and_then(Placeholder::parse).map(|placeholder| placeholder.source);
         let (mut inputs, mut bytes) = (Vec::new(), 0);
-        for (other, _) in &self.steps[id].after {
+        let setup = self.steps[id].setup;
+        for (other, _) in self.steps[id].after.iter().filter(|(other, _)| setup.is_none_or(|it| it == *other))
+        {
             let (name, step) = (&self.job.steps[*other].name, &self.steps[*other]);
             if fans_out(id) && fans_out(*other) || list == Some(Source::Step(name)) {
                 continue;
             }
-            let result = self.result(*other, results)?;
+            let result = match self.result(*other, results) {
+                Ok(result) if setup.is_none() || result.len() <= INPUTS_BYTES_MAX => result,
+                Err(error) if setup.is_none() => return Err(error),
+                _ => "null".to_owned(),
+            };
             bytes += result.len();
             if bytes > INPUTS_BYTES_MAX {
                 return Err(too_large());
             }
             let state = match step.phase {
                 Phase::Succeeded => TaskState::Succeeded,
-                Phase::Failed => TaskState::Failed,
+                Phase::Failed | Phase::Tolerated => TaskState::Failed,
                 _ => TaskState::Cancelled,
             };
             let task = step.tasks.get(&0).map(|(task, _)| *task).filter(|_| !fans_out(*other));
@@ -170,7 +182,7 @@ impl Run {
     }
 
     /// Returns the result of a successful run as JSON: an object with the results of the steps that no successful step depends on.
-    /// For a task on all nodes, it is an object by node.
+    /// Cleanups are ignored. For a task on all nodes, it is an object by node.
     ///
     /// # Errors
     /// A result is not available, or the results are too large.
@@ -178,10 +190,9 @@ impl Run {
         if !self.has_placeholders {
             return self.result(0, results);
         }
-        let mut is_final: Vec<_> = self.steps.iter().map(|step| step.phase == Phase::Succeeded).collect();
-        for (other, _) in
-            self.steps.iter().filter(|step| step.phase == Phase::Succeeded).flat_map(|step| &step.after)
-        {
+        let counts = |step: &Step| step.phase == Phase::Succeeded && step.setup.is_none();
+        let mut is_final: Vec<_> = self.steps.iter().map(counts).collect();
+        for (other, _) in self.steps.iter().filter(|step| counts(step)).flat_map(|step| &step.after) {
             is_final[*other] = false;
         }
         let (mut all, mut bytes) = (Vec::new(), 0);
@@ -204,23 +215,15 @@ impl Input {
     }
 }
 
-/// Builds a JSON object from values that are JSON already, so that their numbers stay exact.
-fn object<K: Into<Value>>(fields: impl IntoIterator<Item = (K, String)>) -> String {
-    let fields: Vec<_> = fields.into_iter().map(|(name, json)| format!("{}:{json}", name.into())).collect();
-    format!("{{{}}}", fields.join(","))
-}
-
-/// Parses a result. A text such as `1.10` or `1e3` may be a version or a hash, so it is not rewritten as a number would be.
-fn parse(json: String) -> Result<Value, serde_json::Error> {
-    Ok(match serde_json::from_str(&json)? {
-        Value::Number(number) if number.to_string() != json => Value::String(json),
-        value => value,
-    })
+/// Turns a result such as `1.10` or `1e3` into a string. It may be a version or a hash, which a worker would rewrite as a number.
+fn quote_odd_number(json: String) -> String {
+    let is_odd = serde_json::from_str::<Number>(&json).is_ok_and(|number| number.to_string() != json);
+    if is_odd { json::string(&json) } else { json }
 }
 
 /// Returns a result as JSON. The worker protocol allows any text.
 fn as_json(result: String) -> String {
-    if serde_json::from_str::<&RawValue>(&result).is_ok() { result } else { Value::from(result).to_string() }
+    if serde_json::from_str::<&RawValue>(&result).is_ok() { result } else { json::string(&result) }
 }
 
 fn too_large() -> String {
@@ -229,27 +232,23 @@ fn too_large() -> String {
     )
 }
 
-/// Converts the value of `for_each` to its items.
-fn items(list: Value) -> Result<Vec<Value>, String> {
-    let items: Vec<Value> = match list {
-        Value::Array(items) => items,
-        Value::String(text) => text
-            .lines()
-            .map(|line| line.trim_end_matches('\r'))
-            .filter(|line| !line.trim().is_empty())
-            .map(Value::from)
-            .collect(),
-        Value::Null => {
+/// Converts the value of `for_each` to its items, both as JSON.
+fn items(list: &str) -> Result<Vec<String>, String> {
+    let items: Vec<String> = match (json::elements(list), serde_json::from_str::<String>(list)) {
+        (Some(elements), _) => elements.into_iter().map(str::to_owned).collect(),
+        (None, Ok(text)) => {
+            let lines = text.lines().map(|line| line.trim_end_matches('\r'));
+            lines.filter(|line| !line.trim().is_empty()).map(json::string).collect()
+        }
+        _ if list == "null" => {
             return Err(
-                "for_each has no list: a command must write it to $TASKD_RESULT_FILE, not to its output"
+                "for_each has no list: a command must write it to $TASKD_RESULT_FILE, or print it and set \
+                        capture = \"lines\""
                     .to_owned(),
             );
         }
         // A single line can happen to be JSON.
-        Value::Number(_) | Value::Bool(_) => vec![list],
-        Value::Object(_) => {
-            return Err("for_each requires an array or lines of text, but got an object".to_owned());
-        }
+        _ => vec![json::string(list)],
     };
     match items.len() {
         ..=ITEMS_MAX => Ok(items),

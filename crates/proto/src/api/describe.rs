@@ -71,6 +71,12 @@ pub(super) fn submission(tasks: &[Submission]) -> Description {
     })
 }
 
+pub(super) fn resume(id: &str, options: &crate::job::Resume) -> Description {
+    let from = options.from.iter().take(TASKS_MAX).map(|step| format!("--from {step:.63}"));
+    let flags = from.chain(options.current_definition.then(|| "--current-definition".to_owned()));
+    on([id]).detail(flags.reduce(|all, flag| format!("{all} {flag}")))
+}
+
 pub(super) fn schedule_order(order: &ScheduleOrder) -> Description {
     let schedule = on([order.name()]);
     match order {

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use atomic_file::if_exists;
+use proto::job::Capture;
 use proto::worker::RESULT_BYTES_MAX;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -18,16 +19,20 @@ const FILE_BYTES_MAX: usize = 16 * RESULT_BYTES_MAX;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResultError {
     #[error(
-        "the result in $TASKD_RESULT_FILE is too large (maximum {RESULT_BYTES_MAX} bytes as JSON): put the data on \
+        "the result is too large (maximum {RESULT_BYTES_MAX} bytes as JSON): put the data on \
          shared storage and return its path"
     )]
     TooLarge,
-    #[error("the result in $TASKD_RESULT_FILE is not valid UTF-8: encode binary data, for example as base64")]
+    #[error("the result is not valid UTF-8: encode binary data, for example as base64")]
     NotUtf8,
     #[error(
         "$TASKD_RESULT_FILE must be a readable regular file that belongs to the task's user, and not a link"
     )]
     Replaced,
+    #[error(
+        "the standard output is not one JSON value: print other text to standard error, or change capture"
+    )]
+    NotJson,
     #[error(transparent)]
     Io(io::Error),
 }
@@ -45,7 +50,11 @@ impl From<io::Error> for ResultError {
 
 /// Returns the result in the file at `path`, or `None` if the file is missing. If `user` is set, the file must belong to
 /// that user, because this process can read files that the task can only link or rename.
-pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
+pub(super) fn read(
+    path: &Path,
+    user: Option<u32>,
+    capture: Option<Capture>,
+) -> Result<Option<Box<str>>, ResultError> {
     let Some(file) = if_exists(store::open(path))? else { return Ok(None) };
     let metadata = file.metadata()?;
     if metadata.nlink() > 1 || user.is_some_and(|user| user != metadata.uid()) {
@@ -53,10 +62,10 @@ pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, R
     }
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    encode(&bytes)
+    encode(&bytes, capture)
 }
 
-fn encode(bytes: &[u8]) -> Result<Option<Box<str>>, ResultError> {
+fn encode(bytes: &[u8], capture: Option<Capture>) -> Result<Option<Box<str>>, ResultError> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(ResultError::TooLarge);
     }
@@ -66,7 +75,14 @@ fn encode(bytes: &[u8]) -> Result<Option<Box<str>>, ResultError> {
     // rejected below without being parsed.
     let json =
         json.filter(|json| json.len() > RESULT_BYTES_MAX || serde_json::from_str::<Value>(json).is_ok());
-    let json = json.unwrap_or_else(|| Value::from(text.strip_suffix('\n').unwrap_or(text)).to_string());
+    let json = match (capture, json) {
+        (Some(Capture::Lines), _) => {
+            Value::from_iter(text.lines().filter(|line| !line.trim().is_empty())).to_string()
+        }
+        (Some(Capture::Json), None) => return Err(ResultError::NotJson),
+        (Some(Capture::Json) | None, Some(json)) => json,
+        (Some(Capture::Text) | None, _) => Value::from(text.strip_suffix('\n').unwrap_or(text)).to_string(),
+    };
     if json.len() > RESULT_BYTES_MAX { Err(ResultError::TooLarge) } else { Ok(Some(json.into())) }
 }
 
@@ -101,9 +117,24 @@ mod tests {
             (r#"{ "z": "a \" b\\", "a b": "é " }"#, Some(r#"{"z":"a \" b\\","a b":"é "}"#)),
         ];
         for (text, json) in rows {
-            assert_eq!(encode(text.as_bytes()).unwrap().as_deref(), json, "{text:?}");
+            assert_eq!(encode(text.as_bytes(), None).unwrap().as_deref(), json, "{text:?}");
         }
-        assert!(matches!(encode(b"caf\xe9"), Err(ResultError::NotUtf8)));
+        assert!(matches!(encode(b"caf\xe9", None), Err(ResultError::NotUtf8)));
+    }
+
+    #[test]
+    fn captured_output_has_its_declared_format_whatever_it_looks_like() {
+        let rows = [
+            (Capture::Lines, "", Some("[]")),
+            (Capture::Lines, "[1, 2]\n", Some(r#"["[1, 2]"]"#)),
+            (Capture::Lines, "null\r\n\n\"a\"", Some(r#"["null","\"a\""]"#)),
+            (Capture::Text, "{ }\n", Some(r#""{ }""#)),
+            (Capture::Json, "{ }\n", Some("{}")),
+            (Capture::Json, "{}\n{}\n", None),
+        ];
+        for (capture, text, json) in rows {
+            assert_eq!(encode(text.as_bytes(), Some(capture)).ok().flatten().as_deref(), json, "{text:?}");
+        }
     }
 
     #[test]
@@ -115,7 +146,7 @@ mod tests {
             (format!("[{}1]", " ".repeat(RESULT_BYTES_MAX)), true),
         ];
         for (text, fits) in rows {
-            let encoded = encode(text.as_bytes());
+            let encoded = encode(text.as_bytes(), None);
             assert_eq!(matches!(encoded, Err(ResultError::TooLarge)), !fits, "{} bytes", text.len());
         }
     }
@@ -126,7 +157,7 @@ mod tests {
         let path = dir.path().join("result");
         fs::write(&path, "7").unwrap();
         let owner = path.metadata().unwrap().uid();
-        assert_eq!(read(&path, Some(owner)).unwrap().as_deref(), Some("7"));
-        assert!(matches!(read(&path, Some(owner + 1)), Err(ResultError::Replaced)));
+        assert_eq!(read(&path, Some(owner), None).unwrap().as_deref(), Some("7"));
+        assert!(matches!(read(&path, Some(owner + 1), None), Err(ResultError::Replaced)));
     }
 }

@@ -209,7 +209,10 @@ impl Launch<'_> {
     fn connect_streams(&self) -> io::Result<()> {
         let Streams { output, progress } = self.streams;
         let stdin = File::open(self.task.stdin.as_deref().unwrap_or("/dev/null".as_ref()))?;
+        let captured =
+            self.task.context.as_ref().map(|context| context.captured_output()).transpose()?.flatten();
         if let Some((user, group)) = self.task.stage.identity {
+            captured.iter().try_for_each(|file| fchown(file, Some(user), Some(group)))?;
             // Otherwise a program could not open `/dev/stdout`. `/dev/null` belongs to the machine.
             let own_stdin = self.task.stdin.as_ref().map(|_| stdin.as_fd());
             for stream in [output, progress].into_iter().chain(own_stdin) {
@@ -217,7 +220,8 @@ impl Launch<'_> {
             }
         }
         dup2_stdin(stdin)?;
-        dup2_stdout(output)?;
+        // The file is closed here, because it may have the number of the descriptor for progress reports.
+        captured.map_or_else(|| dup2_stdout(output), dup2_stdout)?;
         dup2_stderr(output)?;
         #[expect(unsafe_code, reason = "only the standard streams have a safe `dup2`")]
         // SAFETY: this process does not use the descriptor that is replaced. The flag stays set if both numbers are equal.

@@ -5,6 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use nix::sys::signal::Signal;
+use proto::job::Capture;
 use proto::runner::{Outcome, Presence, RunnerRpc, Start, StartContext, StartReply};
 use proto::task::AttemptEnd;
 use runner::Options;
@@ -14,11 +15,16 @@ use crate::common::{EPOCH, Link, Node, Sleeper, attempt, eventually, options, sh
 const SUCCESS: AttemptEnd = AttemptEnd::Exited { code: 0 };
 
 async fn start(node: &Node, n: u128, script: &str) {
+    start_capturing(node, n, script, None).await;
+}
+
+async fn start_capturing(node: &Node, n: u128, script: &str, capture: Option<Capture>) {
     let variables = [("TASKD_STEP", "copy"), ("TASKD_NODE", "other")];
     let context = StartContext {
         variables: BTreeMap::from(variables.map(|(name, value)| (name.to_owned(), value.to_owned()))),
         inputs: Some(r#"{"list":[1]}"#.to_owned()),
         wants_result: true,
+        capture,
         wants_tail: true,
     };
     let start =
@@ -66,6 +72,19 @@ async fn a_command_reads_its_inputs_and_returns_only_a_valid_result() {
             };
             assert!(is_expected, "{user:?}, {mode:o}, {script}: {outcome:?}");
         }
+        start_capturing(
+            &node,
+            19,
+            "echo 1; echo log >&2; echo 2 >>/dev/stdout; echo 3",
+            Some(Capture::Lines),
+        )
+        .await;
+        assert_eq!(
+            outcome(&link, 19).await.result.as_deref(),
+            Some(r#"["1","2","3"]"#),
+            "{user:?}, {mode:o}"
+        );
+        assert_eq!(node.text(attempt(19)).await, "log\n");
         node.start(attempt(20), sh("echo \"[$TASKD_RESULT_FILE$TASKD_INPUTS_FILE]\"")).await;
         assert_eq!(outcome(&link, 20).await.tail, None);
         assert_eq!(node.text(attempt(20)).await, "[]\n");

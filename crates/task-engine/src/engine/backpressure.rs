@@ -60,7 +60,8 @@ struct Demand {
 impl Engine {
     /// Returns the reason for holding a task, and the account of the tasks that it waits for.
     fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
-        let space = self.space()?;
+        // A cleanup must not wait for other work. Its run frees space once it has finished.
+        let space = self.space().filter(|_| !task.is_cleanup())?;
         let own = || Account::in_log(&task.spec);
         if space.used > space.budget
             && task.attempt_count == 0

@@ -2,13 +2,14 @@
 
 use attempts::attempt_id;
 use placement::Now;
-use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::task::{TaskState, TaskView};
+use proto::{TaskId, level};
 use task_store::{TaskEvent, Transition};
 
 use super::Engine;
 use crate::effect::Effect;
+use crate::errors::invalid;
 
 /// Maximum length of the note of a run or a step, in bytes.
 const NOTE_BYTES_MAX: usize = 600;
@@ -48,6 +49,27 @@ impl Engine {
         Ok(())
     }
 
+    /// Cancels a run together with its running cleanups, and prevents further ones.
+    ///
+    /// # Errors
+    /// The task is not a run of a job, or there is one of the errors of [`cancel`](Self::cancel).
+    pub fn cancel_without_cleanup(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
+        self.require(level::FOURTH, level::RUN_OPTIONS_ARE)?;
+        let task = self.db.find(prefix)?;
+        let id = task.id();
+        if task.spec.rules().job.is_none() {
+            return Err(invalid(format!("task {id} is not a run of a job, so it has no cleanups to skip")));
+        }
+        self.cancel_task(now, id)?;
+        if self.db.state_of(id) == Some(TaskState::Cancelling) {
+            self.db.change(id, |task| task.run.get_or_insert_default().skips_cleanup = true);
+            self.db.write_first(id);
+            self.db.publish(TaskEvent::RunReady(id));
+            self.cancel_steps(now, id);
+        }
+        self.view(id)
+    }
+
     /// Stops a running run. It finishes once all of its tasks have finished.
     pub fn stop_run(&mut self, now: Now, id: TaskId, is_timed_out: bool) {
         if self.db.state_of(id) != Some(TaskState::Running) {
@@ -70,9 +92,14 @@ impl Engine {
     }
 
     pub(super) fn cancel_steps(&mut self, now: Now, run: TaskId) {
+        let skips_cleanup =
+            self.db.get(run).and_then(|task| task.run.as_ref()).is_some_and(|it| it.skips_cleanup);
         for id in self.db.unfinished_steps(run).collect::<Vec<_>>() {
+            let Some(task) = self.db.get(id).filter(|task| skips_cleanup || !task.is_cleanup()) else {
+                continue;
+            };
             // A second cancellation would declare that the task's processes have exited.
-            if self.db.state_of(id) != Some(TaskState::Cancelling) {
+            if task.state() != TaskState::Cancelling {
                 _ = self.cancel_task(now, id);
             }
         }

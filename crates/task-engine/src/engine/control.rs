@@ -137,7 +137,7 @@ impl Control<'_> {
 pub enum Annotation {
     /// Sets the progress, which is not written to the log.
     Progress(proto::progress::Progress),
-    /// Sets the record of a run's next round.
+    /// Replaces the record of a run.
     Round(RunRecord),
     /// Stores the result of a run that is about to succeed. `None` is a result that is not available.
     Result(Option<String>),

@@ -12,19 +12,24 @@ use task_store::{Database, Owner};
 use super::Engine;
 use crate::errors::invalid;
 
-/// The name of a run's entry that contains its [`Definition`].
-const DEFINITION: &str = "definition";
-
 /// The values of parameters, by name.
 type Params = BTreeMap<String, String>;
 
-/// The job and the parameters that a run began with.
+/// The job and the parameters of a run.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Definition {
-    /// The definition at the time of the submission.
+    /// The definition at the time of the submission, unless the run was resumed with a later one.
     pub job: Job,
     /// The parameters, including defaults.
     pub params: Params,
+}
+
+impl Definition {
+    /// Returns the name of a run's entry that contains its definition after this number of replacements. Each has its own name,
+    /// so that the run's record switches to it atomically.
+    pub fn entry_name(version: u32) -> String {
+        if version == 0 { "definition".to_owned() } else { format!("definition/{version}") }
+    }
 }
 
 impl Engine {
@@ -63,12 +68,13 @@ impl Engine {
     /// # Errors
     /// The job or the parameters have become invalid since the run's schedule was added.
     pub(super) fn copy_definition(&mut self, id: TaskId) -> Result<(), String> {
-        let task = self.db.get(id).filter(|_| !self.db.has_entry(Owner::Task(id), DEFINITION));
+        let name = self.definition_entry(id);
+        let task = self.db.get(id).filter(|_| !self.db.has_entry(Owner::Task(id), &name));
         let resolved = task.map(|task| self.resolve_job(&task.spec)).transpose();
         let resolved = resolved.map_err(|error| error.message)?;
         if let Some((job, params)) = resolved.flatten() {
             let definition = Definition { job: job.clone(), params };
-            self.db.put_entry(Owner::Task(id), DEFINITION, &definition);
+            self.db.put_entry(Owner::Task(id), &name, &definition);
             self.db.charge(id);
         }
         Ok(())
@@ -81,6 +87,12 @@ impl Engine {
 
     /// Returns the definition that is stored with a run.
     pub fn definition(&self, run: TaskId) -> Option<Definition> {
-        self.db.entry(Owner::Task(run), DEFINITION)
+        self.db.entry(Owner::Task(run), &self.definition_entry(run))
+    }
+
+    fn definition_entry(&self, run: TaskId) -> String {
+        Definition::entry_name(
+            self.db.get(run).and_then(|task| task.run.as_ref()).map_or(0, |it| it.definition),
+        )
     }
 }

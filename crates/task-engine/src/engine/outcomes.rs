@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use attempts::{Budget, Open, Sent, attempt_id};
 use placement::Now;
+use proto::placing::NODE_LABEL;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;
@@ -103,6 +104,10 @@ impl Engine {
                 drop_never_started(task, attempt.number);
             }
             task.end_attempt(attempt.number, end, now.wall_ms);
+            let has_begun = !matches!(budget, Budget::Free | Budget::NodeFailed { began: false });
+            if has_begun && !matches!(next, Next::Final(_)) {
+                pin_setup(task, attempt.number);
+            }
             match next {
                 Next::Final(state) => {
                     task.finish(state, now.wall_ms);
@@ -201,6 +206,16 @@ impl Engine {
         } else {
             self.finish_attempt(now, attempt, AttemptEnd::Lost { reason }, Budget::Counts);
         }
+    }
+}
+
+/// Restricts a step that has a cleanup to the node of an attempt, so that the cleanup undoes all attempts.
+fn pin_setup(task: &mut Task, number: u32) {
+    let is_setup = task.step_of().is_some_and(|of| of.has_cleanup) && !task.is_for_worker();
+    let Some(node) = task.attempt(number).filter(|_| is_setup).map(|it| it.node.clone()) else { return };
+    task.spec.labels.insert(NODE_LABEL.to_owned(), node.to_string());
+    if let Some(of) = task.spec.rules.as_mut().and_then(|rules| rules.step.as_mut()) {
+        of.node = Some(node);
     }
 }
 

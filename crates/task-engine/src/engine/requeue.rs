@@ -61,7 +61,10 @@ impl Engine {
     }
 
     /// Checks the state, the dependencies and the limits for the retry of a retained or archived task.
-    pub(super) fn check_retry(&self, task: &Task, unmet: Unmet) -> Result<(), ApiError> {
+    ///
+    /// # Errors
+    /// One of them does not allow the retry.
+    pub fn check_retry(&self, task: &Task, unmet: Unmet) -> Result<(), ApiError> {
         let (id, state) = (task.id(), task.state());
         Self::check_not_a_step(task)?;
         if !task.can_be_retried() {

@@ -90,7 +90,7 @@ impl Engine {
         Some(why_unsupported(capability, members()))
     }
 
-    /// Returns the reason why the node of a waiting task on all nodes cannot run it, and the time since which that is known to
+    /// Returns the reason why the node on which a waiting step must run cannot run it, and the time since which that is known to
     /// be so. Returns `None` for any other task.
     pub fn unavailability(&self, now: Now, task: &Task) -> Option<(String, Option<u64>)> {
         let node = task

@@ -128,7 +128,11 @@ impl Task {
 
     /// Returns true if the task was cancelled because the condition of a dependency was not met, and not by an operator.
     pub fn was_cancelled_by_dependency(&self) -> bool {
-        self.state() == TaskState::Cancelled && self.note.is_some() && !self.spec.rules().after.is_empty()
+        self.state() == TaskState::Cancelled
+            && self.note.is_some()
+            && !self.spec.rules().after.is_empty()
+            // The note of a run that has started names the cleanups that were skipped.
+            && self.run.as_ref().is_none_or(|run| run.started_ms.is_none())
     }
 
     /// Returns true if the task ended before the conditions of its dependencies were met.

@@ -21,6 +21,21 @@ pub struct RunRecord {
     /// For each step, the earliest round whose successful tasks still count. A missing entry is zero.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub valid_from: Vec<u32>,
+    /// True if an operator has cancelled the current round together with its cleanups.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub skips_cleanup: bool,
+    /// The reason why the next step could not be created, if the current round was stopped because of that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+    /// The earlier round whose cleanups the current round completes. No other step starts in such a round.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleans_up: Option<u32>,
+    /// The steps that start again with their descendants, in the next round that is not only for cleanups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restart: Vec<usize>,
+    /// The number of times that the run's definition has been replaced.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub definition: u32,
 }
 
 impl RunRecord {
@@ -34,6 +49,11 @@ impl Task {
     /// Returns the run and the step that the task belongs to.
     pub fn step_of(&self) -> Option<&StepOf> {
         self.spec.rules().step.as_deref()
+    }
+
+    /// Returns true if the task undoes another step of its run.
+    pub fn is_cleanup(&self) -> bool {
+        self.step_of().is_some_and(|of| of.undoes.is_some())
     }
 
     /// Returns the first final state that the task has reached, or else its current state. A run acts on that outcome, even if a

@@ -9,12 +9,12 @@ use axum::routing::{get, post};
 use client::{draw_id, rpc};
 use proto::TaskId;
 use proto::api::Submission;
-use proto::job::{self, JobList, JobName, RunQuery};
+use proto::job::{self, JobList, JobName, Resume, RunQuery};
 use proto::task::{Rules, TaskSpec};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{READ_WITHIN, Shown, submit};
+use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Named};
 use crate::visitor::Visitor;
@@ -25,6 +25,8 @@ pub(super) fn routes() -> Router {
         .route("/v1/jobs/{name}", get(show))
         .route("/v1/jobs/{name}/runs", post(start))
         .route("/v1/runs/{id}", get(run))
+        .route("/v1/runs/{id}/cancel-without-cleanup", post(cancel_without_cleanup))
+        .route("/v1/runs/{id}/resume", post(resume))
 }
 
 /// Lists the jobs, sorted by name.
@@ -167,6 +169,57 @@ async fn run(visitor: Visitor, Named(id): Named<String>, Asked(query): Asked<Que
     let query = RunQuery { step: query.step, offset: query.offset };
     let run = visitor.ask(READ_WITHIN, rpc!(run(id, query))).await?;
     Ok(Shown::new(&run))
+}
+
+/// Cancels a run together with its cleanups. Requires the operator role.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/runs/{id}/cancel-without-cleanup",
+    params(("id" = String, Path, description = "Run ID, or a prefix of at least 4 digits")),
+    request_body(content = Nothing, example = json!({})),
+    responses((status = 200, description = "The updated run", body = proto::task::TaskView)),
+))]
+async fn cancel_without_cleanup(
+    visitor: Visitor,
+    Named(id): Named<String>,
+    Body(Nothing {}): Body<Nothing>,
+) -> Answer<Shown> {
+    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(cancel_without_cleanup(id))).await?))
+}
+
+/// Options for resuming a run.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct ResumeOptions {
+    /// Steps to repeat even if they have succeeded, together with the steps that depend on them.
+    #[serde(default)]
+    from: Vec<String>,
+    /// Continue with the job's current definition instead of the run's own.
+    #[serde(default)]
+    current_definition: bool,
+    /// Return the plan without resuming the run.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// Resumes a run from chosen steps or with the job's current definition. Requires the operator role.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/runs/{id}/resume",
+    operation_id = "resume_run",
+    params(("id" = String, Path, description = "Run ID, or a prefix of at least 4 digits")),
+    request_body(content = ResumeOptions, example = json!({"dry_run": true})),
+    responses((status = 200, description = "The steps that the resumed run executes", body = job::ResumePlan)),
+))]
+async fn resume(
+    visitor: Visitor,
+    Named(id): Named<String>,
+    Body(options): Body<ResumeOptions>,
+) -> Answer<Shown> {
+    let ResumeOptions { from, current_definition, dry_run } = options;
+    let options = Resume { from, current_definition, dry_run };
+    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
 }
 
 #[cfg(test)]

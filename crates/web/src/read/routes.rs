@@ -41,6 +41,8 @@ impl<'a> Route<'a> {
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "acknowledge"] => ("acknowledge", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["jobs", name, "runs"] => ("submit", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
+            ["runs", id, "resume"] => ("resume_run", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
+            ["runs", id, _] => ("cancel_without_cleanup", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["schedules", name] => ("schedule_order", Right::Submit, Some(name), DOCUMENT_BYTES_MAX),
             ["schedules", name, _] => ("schedule_order", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["failures", "bulk"] => ("bulk_group", Right::OwnTask, None, OPTIONS_BYTES_MAX),

@@ -41,13 +41,9 @@ pub(super) fn run_of(job: &str) -> TaskSpec {
 /// Returns a schedule, the jobs `heavy` and `light`, and a notification target that never receives its notices.
 pub(super) fn workload() -> Workload {
     let job = |first, second| {
-        let step = |name: &str, kind, after| JobStep {
-            name: name.to_owned(),
-            after,
-            for_each: None,
-            task: task(kind, 10, &[]),
-        };
-        let after = vec![StepDependency { step: "first".to_owned(), on: Condition::Success }];
+        let step = |name: &str, kind, after| JobStep { after, ..JobStep::new(name, task(kind, 10, &[])) };
+        let after =
+            vec![StepDependency { step: "first".to_owned(), on: Condition::Success, or_skipped: false }];
         Job { steps: vec![step("first", first, Vec::new()), step("second", second, after)], ..Job::default() }
     };
     let jobs = [("heavy", job(PRODUCER, CONSUMER)), ("light", job(LIGHT, LIGHT_STEP))];

@@ -76,7 +76,16 @@ where
                 authorize::retry(&self.permit(rights), &task.spec)?;
                 *id = task.id.to_string();
             }
-            ApiRequest::Cancel { id, .. } | ApiRequest::Output { id, .. } if role < Role::Operator => {
+            ApiRequest::Cancel { id, .. } if role < Role::Operator => {
+                let task = self.own_task(rights, context, id).await?;
+                if task.spec.rules().step.as_ref().is_some_and(|step| step.undoes.is_some()) {
+                    return Err(ApiError::forbidden(
+                        "permission denied: only an operator can cancel a cleanup step".to_owned(),
+                    ));
+                }
+                *id = task.id.to_string();
+            }
+            ApiRequest::Output { id, .. } if role < Role::Operator => {
                 *id = self.own_task(rights, context, id).await?.id.to_string();
             }
             ApiRequest::Acknowledge { id, said, .. } => {

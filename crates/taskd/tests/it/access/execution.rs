@@ -36,9 +36,10 @@ const REQUESTS: [(&str, Request); 12] = [
 ];
 
 /// The calls that can start tasks, scripts or deliveries of any owner, and that no grant permits.
-const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test";
+const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test \
+    resume_run cancel_without_cleanup";
 
-/// The calls that start nothing. A cancellation only releases dependents that were authorized when they were submitted.
+/// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted.
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
     run acknowledge notify_targets trends failures adopt_archive";

@@ -13,7 +13,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::failures::{FailureList, GroupScope};
-use proto::job::{JobList, JobName, RunQuery, RunView};
+use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
@@ -352,6 +352,19 @@ impl Api for Fake {
 
     async fn trends(self, _: Context, _: Via, _: TrendQuery) -> Result<Trends, ApiError> {
         Ok(Trends::default())
+    }
+
+    async fn cancel_without_cleanup(
+        self,
+        context: Context,
+        via: Via,
+        id: String,
+    ) -> Result<TaskView, ApiError> {
+        self.cancel(context, via, id).await
+    }
+
+    async fn resume_run(self, _: Context, _: Via, id: String, _: Resume) -> Result<ResumePlan, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
     }
 
     async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {

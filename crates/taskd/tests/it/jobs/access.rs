@@ -162,3 +162,35 @@ async fn a_delegate_starts_inspects_and_resumes_its_job_and_can_do_nothing_else(
     ada.text(&format!("GET /v1/tasks/{step}/output"), &none, 404).await;
     assert_eq!(ada.wait(&run).await["unknown"][0], run);
 }
+
+#[tokio::test]
+async fn only_an_operator_can_stop_a_cleanup_or_choose_the_steps_to_repeat() {
+    let dir = tempfile::tempdir().unwrap();
+    let access = dir.path().join("access.toml");
+    let (ada, ops) = tokio::join!(token(&["ada", "--run", "backup"]), token(&["ops"]));
+    std::fs::write(&access, format!("operator = ['user:*', 'token:ops']\n{}{}", ada.1, ops.1)).unwrap();
+    let address = free_addresses(1).remove(0);
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &address);
+        config.set_quoted("access.file", &access);
+    })
+    .await;
+    let job = "[job.backup]\nstep.stop.command = ['true']\nstep.start = { command = ['sleep', '600'], undoes = 'stop' }";
+    super::runs::apply(&cluster, job).await;
+    let [ada, ops] = [&ada, &ops].map(|(token, _)| Caller { address: &address, token });
+    until("the job exists", SOON, async || ops.get("/v1/jobs").await["jobs"].get(0).map(drop)).await;
+    let run = ada.start("backup", json!({})).await;
+    let cleanup = until("the cleanup exists", SOON, async || {
+        ada.get(&format!("/v1/runs/{run}")).await["steps"][1]["tasks"][0]["id"].as_str().map(str::to_owned)
+    })
+    .await;
+    let (force, resume) =
+        (format!("/v1/runs/{run}/cancel-without-cleanup"), format!("/v1/runs/{run}/resume"));
+    for path in [&format!("/v1/tasks/{cleanup}/cancel"), &force, &resume] {
+        ada.post(path, json!({}), 403).await;
+    }
+    ops.post(&force, json!({}), 200).await;
+    assert_eq!(ops.wait(&run).await["tasks"][0]["state"], "cancelled");
+    let plan = ops.post(&resume, json!({ "dry_run": true }), 200).await;
+    assert_eq!((&plan["cleanups"], &plan["steps"][0]["action"]), (&json!(["start"]), &json!("keep")));
+}

@@ -3,6 +3,7 @@
 mod access;
 mod all_nodes;
 mod details;
+mod examples;
 mod notifications;
 mod runs;
 

@@ -33,20 +33,20 @@ const SLOW: &str = r#"
     step.next = { command = ["sh", "-c", 'echo "$TASKD_SCHEDULE"'], after = { nap = "always" } }
 "#;
 
-async fn apply(cluster: &Cluster, text: &str) {
+pub(super) async fn apply(cluster: &Cluster, text: &str) {
     let path = cluster.dir.path().join("cluster.toml");
     std::fs::write(&path, text).unwrap();
     succeeds(cluster, &["config", "apply", path.to_str().unwrap()]).await;
 }
 
-async fn succeeds(cluster: &Cluster, args: &[&str]) -> Ran {
+pub(super) async fn succeeds(cluster: &Cluster, args: &[&str]) -> Ran {
     let ran = cluster.cli(args).await;
     assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
     ran
 }
 
 /// Returns the state of each step, in the order of the definition.
-async fn states(cluster: &Cluster, run: &str) -> Vec<String> {
+pub(super) async fn states(cluster: &Cluster, run: &str) -> Vec<String> {
     let run = succeeds(cluster, &["job", "status", run, "-o", "json"]).await.json();
     run["steps"].as_array().unwrap().iter().map(|step| step["state"].as_str().unwrap().to_owned()).collect()
 }

@@ -37,13 +37,28 @@ pub(super) fn command(argv: &[&str]) -> TaskSpec {
 }
 
 pub(super) fn step(name: &str, after: &[(&str, Condition)]) -> JobStep {
-    let after = after.iter().map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on }).collect();
-    JobStep { name: name.to_owned(), after, for_each: None, task: command(&["true"]) }
+    let after = after
+        .iter()
+        .map(|(step, on)| StepDependency { step: (*step).to_owned(), on: *on, or_skipped: false })
+        .collect();
+    JobStep { after, ..JobStep::new(name, command(&["true"])) }
 }
 
 /// Returns a configuration with one job, named `j`.
 pub(super) fn workload(job: Job) -> Workload {
     Workload { jobs: [("j".parse().unwrap(), job)].into(), ..Workload::default() }
+}
+
+pub(super) fn cleanup(name: &str, setup: &str) -> JobStep {
+    JobStep { undoes: Some(setup.to_owned()), ..step(name, &[]) }
+}
+
+/// Returns a job as the configuration's parser completes it.
+pub(super) fn valid_job(steps: Vec<JobStep>) -> Job {
+    let mut job = Job { steps, ..Job::default() };
+    jobs::add_implied_dependencies(&mut job);
+    assert_eq!(jobs::check(&job), []);
+    job
 }
 
 pub(super) fn call() -> TaskSpec {
@@ -64,6 +79,15 @@ impl Leader {
         cluster.core.engine.internals().settings.payload_inline_max = 4_096;
         let mut leader = Self { cluster, log: BTreeMap::new(), room: u64::MAX, written: 0 };
         leader.configure(workload);
+        leader
+    }
+
+    /// Like [`new`](Self::new), at feature level 4 and with a leader that knows its nodes.
+    pub(super) fn at_fourth_level(workload: Workload) -> Self {
+        let mut leader = Self::new(workload);
+        let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
+        leader.core().engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
+        leader.pass(2_000);
         leader
     }
 
@@ -213,6 +237,28 @@ impl Leader {
     pub(super) fn retry(&mut self, id: TaskId) {
         self.cluster.core.retry(self.cluster.now(), &id.to_string()).unwrap();
         self.settle();
+    }
+
+    pub(super) fn cancel(&mut self, id: TaskId) {
+        self.cluster.core.engine.cancel_task(self.cluster.now(), id).unwrap();
+        self.settle();
+    }
+
+    /// Lets the tasks with these names succeed, and checks that each is the only one that runs.
+    pub(super) fn succeed_in_turn(&mut self, names: &str) {
+        for name in names.split(' ') {
+            assert_eq!(self.names(), name);
+            self.exit(name, 0, None);
+        }
+    }
+
+    /// Returns the node of the running task with this name.
+    pub(super) fn node_of(&self, name: &str) -> String {
+        self.cluster.core.engine.attempts().get(self.running()[name]).unwrap().node.to_string()
+    }
+
+    pub(super) fn note(&self, id: TaskId) -> &str {
+        self.task(id).note.as_deref().unwrap_or_default()
     }
 
     /// Returns the state of a run, and those of its steps as text.

@@ -1,11 +1,15 @@
 //! Runs of jobs and tasks on all nodes.
 
 mod alerts;
+mod branches;
+mod cleanup_faults;
+mod cleanups;
 mod fixture;
 mod interactions;
 mod nodes;
 mod notices;
 mod prefixes;
+mod resume;
 mod views;
 
 use std::time::Duration;

@@ -133,7 +133,7 @@ fn the_results_of_runs_reach_consumers_that_start_late() {
     const BUDGET: u64 = 4 << 20;
     let (mut leader, mut worker) = (with_large_results(), Worker::new("w", 8));
     let spec = TaskSpec { owner: None, payload: format!("{:?}", "p".repeat(3_000)).into(), ..task(&[]) };
-    let step = JobStep { name: "only".to_owned(), after: Vec::new(), for_each: None, task: spec };
+    let step = JobStep::new("only", spec);
     let jobs = [("j".parse().unwrap(), Job { steps: vec![step], ..Job::default() })].into();
     let (revision, workload) =
         (ConfigRevision { number: 1, applied_ms: 1 }, Workload { jobs, ..Workload::default() });

@@ -1,0 +1,228 @@
+//! Steps that undo other steps.
+
+use proto::TaskId;
+use proto::api::ListFilter;
+use proto::bulk::{BulkAction, BulkOrder};
+use proto::config::Workload;
+use proto::job::{Job, JobStep};
+use proto::operate::Quota;
+use proto::task::Condition::Success;
+use proto::task::{AttemptEnd, TaskState};
+use task_engine::Unmet;
+
+use super::fixture::{Leader, call, cleanup, command, step, valid_job, workload};
+use super::nodes::{on_all_nodes, set_absent};
+use super::notices::{deliver, notifying};
+use crate::core::Bulk;
+
+pub(super) fn backup() -> Vec<JobStep> {
+    vec![step("stop", &[]), step("copy", &[("stop", Success)]), cleanup("start", "stop")]
+}
+
+pub(super) fn begin(job: Job) -> (Leader, TaskId) {
+    let mut leader = Leader::at_fourth_level(notifying(workload(job)));
+    let run = leader.submit(call());
+    (leader, run)
+}
+
+#[test]
+fn a_cancelled_setup_is_undone_on_its_node_after_it_has_exited_and_before_the_next_run() {
+    let (mut leader, run) = begin(Job { concurrency: Some(1), ..valid_job(backup()) });
+    let (node, next) = (leader.node_of("stop"), leader.submit(call()));
+    leader.cancel(run);
+    assert_eq!(leader.states(run), (TaskState::Cancelling, "running cancelled pending".to_owned()));
+    leader.exit("stop", 143, None);
+    // Neither a second cancellation, a new leader nor the removal of the job affects the cleanup.
+    leader.cancel(run);
+    leader.fail_over();
+    leader.configure(Workload::default());
+    let start = leader.task(leader.running()["start"].task);
+    assert_eq!((start.state(), &start.spec.labels["node"]), (TaskState::Running, &node));
+    assert_eq!(leader.task(next).state(), TaskState::Queued);
+    leader.exit("start", 0, None);
+    assert_eq!(leader.states(run), (TaskState::Cancelled, "cancelled cancelled succeeded".to_owned()));
+    assert_eq!(leader.names(), "stop");
+}
+
+#[test]
+fn a_setup_that_never_started_is_not_undone() {
+    let mut steps = backup();
+    steps[0].task.rules.get_or_insert_default().delay_ms = Some(60_000);
+    let (mut leader, run) = begin(valid_job(steps));
+    leader.cancel(run);
+    assert_eq!(leader.states(run), (TaskState::Cancelled, "cancelled cancelled skipped".to_owned()));
+}
+
+#[test]
+fn nested_setups_are_undone_in_reverse_order_after_a_timeout() {
+    let steps = vec![
+        cleanup("start", "stop"),
+        cleanup("unmount", "mount"),
+        step("stop", &[]),
+        step("mount", &[("stop", Success)]),
+        step("copy", &[("mount", Success)]),
+        step("verify", &[("start", Success), ("copy", Success)]),
+    ];
+    let (mut leader, run) = begin(Job { timeout_ms: Some(5_000), ..valid_job(steps) });
+    leader.succeed_in_turn("stop mount");
+    leader.pass(6_000);
+    leader.exit("copy", 143, None);
+    leader.succeed_in_turn("unmount start");
+    assert_eq!(leader.task(run).state(), TaskState::TimedOut);
+    leader.retry(run);
+    leader.succeed_in_turn("stop mount copy unmount start");
+    // A step that follows the cleanup does not rely on the setup.
+    leader.exit("verify", 1, None);
+    leader.retry(run);
+    leader.succeed_in_turn("verify");
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn a_failed_cleanup_is_reported_and_a_resumed_run_completes_it_first() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    let node = leader.node_of("stop");
+    leader.exit("stop", 0, None);
+    leader.cancel(run);
+    leader.exit("copy", 143, None);
+    leader.exit("start", 3, Some("port in use"));
+    let note = format!("step stop was not undone on {node}, because cleanup start failed: ");
+    assert!(leader.note(run).starts_with(&note), "{}", leader.note(run));
+    let [notice] = &leader.core().notices().notices_of("ops")[..] else { panic!("one notice") };
+    assert!(
+        notice.reason.starts_with(&note) && notice.output.as_deref() == Some("port in use"),
+        "{notice:?}"
+    );
+    assert_eq!(deliver(&mut leader), ["failed job j"]);
+    leader.retry(run);
+    leader.exit("start", 3, None);
+    assert_eq!((leader.task(run).state(), leader.names()), (TaskState::Failed, String::new()));
+    leader.retry(run);
+    leader.succeed_in_turn("start stop copy");
+    leader.exit("start", 3, None);
+    leader.retry(run);
+    leader.succeed_in_turn("start");
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn a_cleanup_waits_for_its_node_and_is_reported_if_that_does_not_return() {
+    for returns in [true, false] {
+        let (mut leader, run) = begin(valid_job(backup()));
+        let node = leader.node_of("stop");
+        leader.exit("stop", 0, None);
+        let index = node[1..].parse().unwrap();
+        set_absent(&mut leader, index, true);
+        leader.exit("copy", 0, None);
+        leader.pass(300_000);
+        assert_eq!((leader.task(run).state(), leader.names()), (TaskState::Running, String::new()));
+        set_absent(&mut leader, index, !returns);
+        leader.pass(301_000);
+        if returns {
+            assert_eq!(leader.node_of("start"), node);
+        } else {
+            let note = format!(
+                "step stop was not undone on {node}, because cleanup start failed: node {node} is absent"
+            );
+            assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Failed, &*note));
+        }
+    }
+}
+
+#[test]
+fn a_lost_setup_is_not_repeated_on_another_node() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    let node = leader.node_of("stop");
+    set_absent(&mut leader, node[1..].parse().unwrap(), true);
+    leader.report(leader.running()["stop"], AttemptEnd::Lost { reason: "fenced".to_owned() }, None);
+    leader.pass(5_000);
+    assert_eq!(leader.names(), "");
+    leader.pass(640_000);
+    assert!(
+        leader.note(run).starts_with(&format!("step stop was not undone on {node}")),
+        "{}",
+        leader.note(run)
+    );
+}
+
+#[test]
+fn only_the_started_items_and_nodes_are_undone() {
+    let (mut items, mut nodes) = (backup(), backup());
+    let fan_out = on_all_nodes(Some(1)).rules().fan_out;
+    nodes[0].task.rules.get_or_insert_default().fan_out = fan_out;
+    let (mut leader, run) = begin(valid_job(nodes));
+    leader.exit("stop@n0", 0, None);
+    leader.exit("stop@n1", 1, None);
+    leader.exit("start@n0", 1, None);
+    leader.fail_over();
+    leader.succeed_in_turn("start@n1");
+    assert!(leader.note(run).starts_with("step stop was not undone on n0,"), "{}", leader.note(run));
+    leader.retry(run);
+    leader.pass(2_000);
+    leader.succeed_in_turn("start@n0 stop@n0 stop@n1 stop@n2 copy");
+
+    // The second item cannot start, because it would be an option.
+    (items[0].for_each, items[0].task) = (Some(r#"["a","-b","c"]"#.to_owned()), command(&["stop", "{item}"]));
+    items[2].task = command(&["start", "{item}"]);
+    let (mut leader, _) = begin(valid_job(items));
+    let node = leader.node_of("stop[2]");
+    leader.exit("stop[0]", 0, None);
+    leader.exit("stop[2]", 0, None);
+    assert_eq!((leader.names(), leader.node_of("start[2]")), ("start[0] start[2]".to_owned(), node));
+    assert_eq!(leader.task(leader.running()["start[2]"].task).spec.payload, command(&["start", "c"]).payload);
+}
+
+#[test]
+fn a_bulk_cancellation_spares_cleanups_and_a_forced_one_reports_them() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    leader.succeed_in_turn("stop");
+    for name in ["copy", "start"] {
+        assert_eq!(leader.names(), name);
+        let filter = ListFilter::default();
+        let order =
+            BulkOrder { action: BulkAction::Cancel, filter, expect: Some(2), owner: None, as_of_ms: None };
+        let now = leader.cluster.now();
+        let mut bulk = Bulk::new(leader.core(), now, order, Unmet::Reject).unwrap();
+        let done = std::iter::repeat_with(|| leader.core().advance(now, &mut bulk)).flatten().next();
+        assert_eq!(done.unwrap().unwrap().refused.len(), usize::from(name == "start"));
+        if name == "copy" {
+            leader.exit(name, 143, None);
+        }
+    }
+    let (start, now) = (leader.running()["start"].task, leader.cluster.now());
+    assert_eq!(leader.task(start).state(), TaskState::Running);
+    leader.core().engine.cancel_without_cleanup(now, &run.to_string()).unwrap();
+    assert_eq!(leader.task(start).state(), TaskState::Cancelling);
+    leader.exit("start", 143, None);
+    assert_eq!(leader.task(run).state(), TaskState::Cancelled);
+    assert!(leader.note(run).ends_with("because cleanup start was cancelled"), "{}", leader.note(run));
+}
+
+#[test]
+fn a_cleanup_runs_although_the_log_and_the_quota_admit_no_other_step() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    let quotas = [("exec".to_owned(), Quota { queued: Some(0), ..Quota::default() })].into();
+    leader.configure(Workload { quotas, ..workload(valid_job(backup())) });
+    leader.room = 0;
+    leader.exit("stop", 0, None);
+    leader.pass(601_000);
+    leader.fail_over();
+    leader.succeed_in_turn("start");
+    assert_eq!(leader.task(run).state(), TaskState::Failed);
+    assert!(leader.note(run).starts_with("cannot create the next step"), "{}", leader.note(run));
+}
+
+#[test]
+fn a_cleanup_on_a_worker_has_no_node_and_fails_if_no_worker_comes() {
+    let mut steps = backup();
+    steps[2].task = proto::task::TaskSpec::new("shop.open", b"{}".to_vec());
+    steps[2].task.rules.get_or_insert_default().worker = true;
+    let (mut leader, run) = begin(valid_job(steps));
+    leader.succeed_in_turn("stop copy");
+    let start = leader.cluster.core.db().unfinished_steps(run).next().unwrap();
+    assert!(leader.task(start).spec.labels.is_empty());
+    leader.pass(601_000);
+    assert!(
+        leader.note(run).starts_with("step stop was not undone, because cleanup start failed: queue timeout")
+    );
+}

@@ -1,0 +1,52 @@
+//! Cleanups: steps that undo the started tasks of another step.
+
+use proto::task::TaskState;
+use proto::{NodeId, TaskId};
+
+use super::{Phase, Run, StepId};
+
+impl Run {
+    /// Returns true if the step undoes another one.
+    pub fn is_cleanup(&self, step: StepId) -> bool {
+        self.steps[step].setup.is_some()
+    }
+
+    /// Determines the items of a ready cleanup. `started` returns `None` for a task that has never started, and otherwise its node,
+    /// if it has run on one.
+    pub fn prepare_cleanup(&mut self, id: StepId, started: &dyn Fn(TaskId) -> Option<Option<NodeId>>) {
+        let Some(setup) = self.steps[id].setup.map(|setup| &self.steps[setup]) else { return };
+        let is_on_worker = self.job.steps[id].task.rules().worker;
+        let targets = setup
+            .tasks
+            .iter()
+            .filter_map(|(index, (task, _))| Some((*index, started(*task)?.filter(|_| !is_on_worker))));
+        (self.steps[id].targets, self.steps[id].items) = (Some(targets.collect()), setup.items.clone());
+        self.update(id);
+    }
+
+    /// Returns the final phase of a cleanup that has nothing to undo, so that its dependents see the outcome of the setup.
+    pub(super) fn phase_without_targets(&self, setup: StepId) -> Phase {
+        match self.steps[setup].phase {
+            Phase::Failed => Phase::Prevented,
+            Phase::Tolerated => Phase::Unneeded,
+            phase => phase,
+        }
+    }
+
+    /// Returns the prepared cleanups that have not undone all started tasks of their setups.
+    pub fn pending_cleanups(&self) -> impl Iterator<Item = StepId> {
+        (0..self.steps.len()).filter(|id| self.is_cleanup(*id) && self.not_undone(*id).next().is_some())
+    }
+
+    /// Returns the node, if any, of each task that a cleanup has not undone.
+    pub fn not_undone(&self, id: StepId) -> impl Iterator<Item = Option<&NodeId>> {
+        let step = &self.steps[id];
+        let is_undone =
+            |index| step.tasks.get(index).is_some_and(|(_, end)| *end == Some(TaskState::Succeeded));
+        step.targets
+            .iter()
+            .flatten()
+            .filter(move |(index, _)| !is_undone(*index))
+            .map(|(_, node)| node.as_ref())
+    }
+}

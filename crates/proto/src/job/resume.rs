@@ -1,0 +1,59 @@
+//! Requests to resume a run with options, and their previews.
+
+use serde::{Deserialize, Serialize};
+
+use crate::TaskId;
+
+/// Options for resuming a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resume {
+    /// Steps to repeat even if they have succeeded, together with the steps that depend on them.
+    pub from: Vec<String>,
+    /// Whether the run continues with the job's current definition instead of its own.
+    pub current_definition: bool,
+    /// Whether to return the plan without resuming the run.
+    pub dry_run: bool,
+}
+
+/// The work that a resumed run does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ResumePlan {
+    /// The ID of the run.
+    pub run: TaskId,
+    /// The cleanups that have failed or were skipped. They must succeed before any other step starts.
+    pub cleanups: Vec<String>,
+    /// The steps, in the order of the definition with which the run continues.
+    pub steps: Vec<PlannedStep>,
+    /// Whether the job's current definition differs from the one with which the run continues.
+    pub outdated: bool,
+}
+
+/// One step of a [`ResumePlan`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct PlannedStep {
+    /// The name of the step.
+    pub name: String,
+    /// The work that the step does after the pending cleanups.
+    pub action: StepAction,
+    /// Whether the step is new or differs from the definition that the run has used so far.
+    pub changed: bool,
+}
+
+/// The work of a step in a resumed run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum StepAction {
+    /// The step keeps its outcome and does not run.
+    Keep,
+    /// The step runs for the items or nodes that have not succeeded.
+    Continue,
+    /// The step runs only after a failure, or if its comparisons are true.
+    Conditional,
+    /// The step runs.
+    #[serde(other)]
+    Run,
+}

@@ -1,0 +1,149 @@
+//! Rebuilds the state of a run from its definition and from the tasks that it has created.
+
+use std::collections::BTreeSet;
+
+use jobs::{Mode, Outcome, Run, StepId};
+use proto::task::TaskState;
+use proto::{NodeId, TaskId};
+use task_engine::{Definition, Engine};
+use task_store::{Owner, RunRecord, Task};
+
+use crate::nodes::nodes_entry;
+
+/// The stored list of nodes of each step, if it has one.
+pub(crate) type NodeLists = Vec<Option<Vec<NodeId>>>;
+
+/// Returns the steps that a run may start in its current state.
+pub(crate) fn mode(task: &Task) -> Mode {
+    let record = task.run.as_deref();
+    if task.state().is_final() || record.is_some_and(|it| it.skips_cleanup) {
+        Mode::Abandoned
+    } else if task.state() == TaskState::Cancelling || record.is_some_and(|it| it.cleans_up.is_some()) {
+        Mode::Cleanup
+    } else {
+        Mode::Normal
+    }
+}
+
+/// Returns the current state of a run.
+pub(crate) fn load_run(engine: &Engine, task: &Task) -> Run {
+    load_as(engine, task, mode(task))
+}
+
+/// Like [`load_run`], with another mode.
+pub(crate) fn load_as(engine: &Engine, task: &Task, mode: Mode) -> Run {
+    let run = if task.spec.rules().job.is_some() {
+        // A run has no definition only if it has failed for that reason.
+        let Definition { job, params } = engine.definition(task.id()).unwrap_or_default();
+        Run::new(job, params)
+    } else {
+        Run::on_all_nodes(&task.spec)
+    };
+    let record = task.run.as_deref().cloned().unwrap_or_default();
+    let lists = node_lists(engine, task.id(), &record, run.job().steps.len());
+    restore(engine, task, run, (&record, &lists), mode)
+}
+
+pub(crate) fn node_lists(engine: &Engine, run: TaskId, record: &RunRecord, steps: usize) -> NodeLists {
+    (0..steps).map(|step| engine.db().entry(Owner::Task(run), &nodes_entry(record, step))).collect()
+}
+
+/// Adds the tasks that still count to a new `run`.
+pub(crate) fn restore(
+    engine: &Engine,
+    task: &Task,
+    mut run: Run,
+    (record, lists): (&RunRecord, &NodeLists),
+    mode: Mode,
+) -> Run {
+    let steps = &run.job().steps;
+    let consumers = steps.iter().filter(|step| step.undoes.is_none());
+    let needed: BTreeSet<_> = consumers.flat_map(|step| &step.after).map(|it| &it.step).collect();
+    let tasks = engine.db().steps_of(task).filter_map(|child| {
+        let of = child.step_of()?;
+        let step = run.step_id(&of.step).filter(|step| of.round >= record.valid_from(*step))?;
+        let is_cleanup = run.is_cleanup(step);
+        let is_current = of.round == record.cleans_up.filter(|_| !is_cleanup).unwrap_or(record.round);
+        let first = first_outcome(child);
+        let outcome = if is_current || run.allows(step, first) {
+            first
+        } else {
+            let is_usable = is_cleanup || !(child.has_lost_result() && needed.contains(&of.step));
+            (child.state() == TaskState::Succeeded && is_usable).then(|| outcome(child, child.state()))?
+        };
+        // Nodes may have been removed from the list since an earlier round. A cleanup uses the list of its setup.
+        let index = match of.index {
+            Some(_) if is_on_all_nodes(&run, step) => {
+                let owner = steps[step].undoes.as_deref().map_or(Some(step), |setup| run.step_id(setup))?;
+                Some(lists[owner].as_ref()?.iter().position(|it| Some(it) == of.node.as_ref())? as u32)
+            }
+            index => index,
+        };
+        Some((step, index, child.id(), outcome))
+    });
+    run.restore(mode, tasks.collect::<Vec<_>>());
+    // A step that cannot be prepared from the log remains ready.
+    let (mut tried, mut from) = (BTreeSet::new(), 0);
+    while let Some(step) = run.next_ready(from) {
+        from = step + 1;
+        if tried.insert(step) && prepare_stored(engine, &mut run, step, lists[step].clone()) {
+            from = 0;
+        }
+    }
+    run
+}
+
+/// Prepares a ready step without selecting nodes, or finishes it if that fails and it may not start. Returns false if the step
+/// remains ready.
+pub(crate) fn prepare_stored(
+    engine: &Engine,
+    run: &mut Run,
+    step: StepId,
+    nodes: Option<Vec<NodeId>>,
+) -> bool {
+    if run.is_cleanup(step) {
+        run.prepare_cleanup(step, &|id| place_of_start(engine.db().get(id)?));
+        return true;
+    }
+    let results = |id| engine.step_result(id);
+    let is_prepared = run.select(step, &results).is_ok_and(|is_selected| {
+        !is_selected
+            || nodes.is_some() == is_on_all_nodes(run, step) && run.prepare(step, nodes, &results).is_ok()
+    });
+    if !is_prepared && !run.may_start(step) {
+        run.give_up(step);
+        return true;
+    }
+    is_prepared
+}
+
+pub(crate) fn is_on_all_nodes(run: &Run, step: StepId) -> bool {
+    run.job().steps[step].task.rules().fan_out.is_some_and(|it| it.all_nodes)
+}
+
+/// Returns `None` if the task has certainly never started. Otherwise returns its node, unless it has run on a worker.
+fn place_of_start(task: &Task) -> Option<Option<NodeId>> {
+    // A full log trims the attempts, but not the counters.
+    (task.starts().next().is_some() || task.failed > 0 || task.lost > 0).then(|| {
+        let started =
+            task.attempts.iter().rfind(|it| !task.never_started(it.number)).map(|it| it.node.clone());
+        task.step_of().and_then(|of| of.node.clone()).or(started).filter(|_| !task.is_for_worker())
+    })
+}
+
+/// Returns the outcome on which a run acts; see [`Task::first_outcome`].
+pub(crate) fn first_outcome(task: &Task) -> Outcome {
+    outcome(task, task.first_outcome())
+}
+
+fn outcome(task: &Task, state: TaskState) -> Outcome {
+    let exit_code = match state {
+        TaskState::Succeeded => Some(0),
+        // A note gives another cause, and the code 0 is from a late report.
+        TaskState::Failed | TaskState::Dead if task.note.is_none() => {
+            task.attempts.last().and_then(|it| it.end.as_ref()?.exit_code()).filter(|code| *code != 0)
+        }
+        _ => None,
+    };
+    Outcome { state, exit_code }
+}

@@ -1,0 +1,216 @@
+//! Resuming a run: the record of its next round, and the options and the preview for operators.
+
+use std::collections::BTreeSet;
+
+use jobs::{Mode, Run, StepId};
+use proto::api::{ApiError, ApiErrorKind};
+use proto::job::{JobStep, PlannedStep, Resume, ResumePlan};
+use proto::task::TaskState;
+use proto::{TaskId, level};
+use task_engine::{Annotation, Control, Definition, Engine, Unmet, invalid};
+use task_store::{Owner, RunRecord, Task};
+
+use crate::load::{NodeLists, first_outcome, load_as, node_lists, restore};
+use crate::nodes::{NODES_PREFIX, nodes_entry};
+use crate::views::find_step;
+
+/// The steps of a stopped run that have to run again.
+struct Repetition {
+    /// The steps that repeat their unsuccessful items.
+    failed: BTreeSet<StepId>,
+    /// The steps that start again with their descendants.
+    restart: Vec<StepId>,
+    /// The steps whose tasks no longer count.
+    repeated: BTreeSet<StepId>,
+}
+
+impl Repetition {
+    fn of(engine: &Engine, task: &Task, run: &Run, record: &RunRecord) -> Self {
+        let (mut failed, mut restart) =
+            (BTreeSet::new(), BTreeSet::from_iter(record.restart.iter().copied()));
+        let round = record.cleans_up.unwrap_or(record.round);
+        for (child, of) in engine.db().steps_of(task).filter_map(|child| Some((child, child.step_of()?))) {
+            let is_valid = |step: &StepId| of.round >= round.max(record.valid_from(*step));
+            let Some(step) = run.step_id(&of.step).filter(is_valid) else { continue };
+            let outcome = first_outcome(child);
+            if run.is_cleanup(step) {
+                restart.extend(child.has_lost_result().then_some(step));
+            } else if child.has_lost_result()
+                || outcome.state != TaskState::Succeeded && !run.allows(step, outcome)
+            {
+                failed.insert(step);
+            }
+        }
+        restart.extend(run.after_pending_cleanups());
+        let restart = Vec::from_iter(restart);
+        Self { repeated: run.to_repeat(&failed, &restart), failed, restart }
+    }
+}
+
+/// Returns the record of the round that follows a stopped one, and whether that round repeats any step. Pending cleanups get a
+/// round of their own, so that no setup is repeated before it has been undone.
+pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
+    let last = task.run.as_deref().cloned().unwrap_or_default();
+    let run = load_as(engine, task, Mode::Abandoned);
+    let Repetition { failed, restart, repeated } = Repetition::of(engine, task, &run, &last);
+    let mut next = RunRecord {
+        round: last.round + 1,
+        started_ms: last.started_ms,
+        valid_from: last.valid_from,
+        definition: last.definition,
+        ..RunRecord::default()
+    };
+    if run.pending_cleanups().next().is_some() {
+        (next.cleans_up, next.restart) = (last.cleans_up.or(Some(last.round)), restart);
+    } else if task.spec.rules().job.is_some() {
+        next.valid_from.resize(run.job().steps.len(), 0);
+        repeated.iter().for_each(|step| next.valid_from[*step] = next.round);
+    }
+    (next, !(failed.is_empty() && repeated.is_empty()))
+}
+
+/// The changes to a run that carry out the options of a [`Resume`].
+#[derive(Debug)]
+pub struct Resumption {
+    id: TaskId,
+    record: RunRecord,
+    /// The new definition, with the lists of nodes in the order of its steps.
+    replacement: Option<(Definition, NodeLists)>,
+}
+
+impl Resumption {
+    /// Stores the changes. Call this after retrying the run, and before [`Runs::observe`](crate::Runs::observe).
+    pub fn store(self, engine: &mut Control<'_>) {
+        let (owner, record) = (Owner::Task(self.id), RunRecord { started_ms: None, ..self.record });
+        if let Some((definition, lists)) = self.replacement {
+            // New entries are written before the record, and old ones are deleted after it.
+            let old = engine.db().entry_names(owner).filter(|name| name.starts_with(NODES_PREFIX));
+            let old = old.map(str::to_owned).chain([Definition::entry_name(record.definition - 1)]);
+            for name in old.collect::<Vec<_>>() {
+                engine.remove_entry(owner, &name);
+            }
+            engine.put_entry(owner, &Definition::entry_name(record.definition), &definition);
+            for (step, nodes) in lists.iter().enumerate().filter_map(|(step, it)| Some((step, it.as_ref()?)))
+            {
+                engine.put_entry(owner, &nodes_entry(&record, step), nodes);
+            }
+        }
+        engine.annotate(self.id, Annotation::Round(record));
+    }
+}
+
+/// Determines the work that a run does if it is resumed with these options. Changes nothing.
+///
+/// # Errors
+/// The task is not a run of a job that can be retried, a step is unknown, or the current definition does not fit the run.
+pub fn plan_resume(
+    engine: &Engine,
+    prefix: &str,
+    options: &Resume,
+) -> Result<(ResumePlan, Resumption), ApiError> {
+    engine.require(level::FOURTH, level::RUN_OPTIONS_ARE)?;
+    let task = engine.db().find(prefix)?;
+    let id = task.id();
+    let Some(name) = &task.spec.rules().job else {
+        let run = task.step_of().map_or(id, |of| of.run);
+        return Err(invalid(format!("task {id} is not a run of a job; use taskd task retry {run}")));
+    };
+    engine.check_retry(task, Unmet::Reject)?;
+    let old = load_as(engine, task, Mode::Abandoned);
+    let mut record = task.run.as_deref().cloned().unwrap_or_default();
+    // A run that has failed before it received a definition gets the current one in any case.
+    let replacement = (options.current_definition || old.job().steps.is_empty())
+        .then(|| replace_definition(engine, task, &old, &mut record))
+        .transpose()?;
+    let new = replacement.as_ref().map(|(Definition { job, params }, lists)| {
+        restore(engine, task, Run::new(job.clone(), params.clone()), (&record, lists), Mode::Abandoned)
+    });
+    let run = new.as_ref().unwrap_or(&old);
+    check_pending_cleanups(&old, run)?;
+    for step in &options.from {
+        record.restart.push(find_step(run, id, step)?);
+    }
+    let Repetition { failed, restart, repeated } = Repetition::of(engine, task, run, &record);
+    record.restart = restart;
+    let steps = run.job().steps.iter().zip(run.actions(&failed, &repeated)).map(|(step, action)| {
+        PlannedStep { name: step.name.clone(), action, changed: step_in(&old, &step.name) != Some(step) }
+    });
+    let plan = ResumePlan {
+        run: id,
+        cleanups: run.pending_cleanups().map(|step| run.job().steps[step].name.clone()).collect(),
+        steps: steps.collect(),
+        outdated: engine.job(name).is_ok_and(|job| job != run.job()),
+    };
+    Ok((plan, Resumption { id, record, replacement }))
+}
+
+fn step_in<'a>(run: &'a Run, name: &str) -> Option<&'a JobStep> {
+    run.job().steps.get(run.step_id(name)?)
+}
+
+/// Returns the job's current definition for a run, and converts the run's record to it. Steps are matched by name.
+fn replace_definition(
+    engine: &Engine,
+    task: &Task,
+    old: &Run,
+    record: &mut RunRecord,
+) -> Result<(Definition, NodeLists), ApiError> {
+    let name = task.spec.rules().job.as_ref().ok_or_else(|| invalid("the task runs no job"))?;
+    let job = engine.job(name)?.clone();
+    let mut given = proto::job::params(&task.spec.payload).map_err(invalid)?;
+    given.extend(old.params().clone());
+    given.retain(|name, _| job.params.iter().any(|param| param.name == *name));
+    let params = jobs::params::resolve(&job, &given).map_err(|message| {
+        invalid(format!(
+            "the run's parameters do not fit the current definition of job {name}: {message}; start a new run"
+        ))
+    })?;
+    jobs::check_locks(&job, &task.spec.rules().limits).map_err(invalid)?;
+    let old_lists = node_lists(engine, task.id(), record, old.job().steps.len());
+    let (mut valid_from, mut restart, mut lists) = (Vec::new(), Vec::new(), Vec::new());
+    for (id, step) in job.steps.iter().enumerate() {
+        let before = old.step_id(&step.name);
+        // Tasks with the name of a new step belong to an earlier definition.
+        valid_from.push(before.map_or(record.round + 1, |it| record.valid_from(it)));
+        lists.push(before.and_then(|it| old_lists[it].clone()).filter(|_| jobs::outline(step).all_nodes));
+        if before.is_some_and(|it| record.restart.contains(&it) || !has_same_role(&old.job().steps[it], step))
+        {
+            restart.push(id);
+        }
+    }
+    (record.valid_from, record.restart, record.definition) = (valid_from, restart, record.definition + 1);
+    Ok((Definition { job, params }, lists))
+}
+
+/// Returns true if the outcome of the old step is valid for the new one, even if the command has changed.
+fn has_same_role(old: &JobStep, new: &JobStep) -> bool {
+    // The dependencies of a cleanup follow from the other steps.
+    let has_same_conditions = new.undoes.is_some() || old.after == new.after && old.when == new.when;
+    has_same_conditions && has_same_items(old, new) && old.undoes == new.undoes && old.capture == new.capture
+}
+
+fn has_same_items(old: &JobStep, new: &JobStep) -> bool {
+    old.for_each == new.for_each && jobs::outline(old).all_nodes == jobs::outline(new).all_nodes
+}
+
+/// Checks that a new definition can still undo the setups that are in effect.
+fn check_pending_cleanups(old: &Run, new: &Run) -> Result<(), ApiError> {
+    let pending = || old.pending_cleanups().map(|step| &old.job().steps[step]);
+    let is_pending = |step: &JobStep| {
+        new.pending_cleanups()
+            .any(|it| new.job().steps[it].undoes == step.undoes && new.job().steps[it].name == step.name)
+    };
+    let has_other_items =
+        |step: &&JobStep| step_in(old, &step.name).is_some_and(|it| !has_same_items(it, step));
+    let problem = match (pending().find(|step| !is_pending(step)), new.pending_cleanups().next()) {
+        (Some(step), _) => format!("it cannot complete the pending cleanup {}", step.name),
+        (None, Some(_)) if let Some(step) = new.job().steps.iter().find(has_other_items) => {
+            format!("it changes the items or nodes of step {} while a cleanup is pending", step.name)
+        }
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "cannot resume with the current definition: {problem}; resume with the run's own, or start a new run"
+    );
+    Err(ApiError::new(ApiErrorKind::Conflict, message))
+}

@@ -1,0 +1,97 @@
+//! The pipelines in `examples/pipelines`, on three nodes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use harness::until;
+
+use super::row;
+use super::runs::{apply, states, succeeds};
+use crate::support::{Cluster, SOON, lines};
+
+const COLD_BACKUP: &str = include_str!("../../../../../examples/pipelines/cold-backup.toml");
+const BRANCH: &str = include_str!("../../../../../examples/pipelines/branch.toml");
+
+/// A replacement for `systemctl` that records its calls, and that does not return from `stop` while the file `hang` exists.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+cd "${0%/*}"; echo "$1 $TASKD_NODE" >>calls; echo "$1" >data/state
+[ "$1" != stop ] || [ ! -e hang ] || exec sleep 600
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cold_backup_restarts_its_service_and_copies_only_while_that_is_stopped() {
+    let cluster = Cluster::start(3).await;
+    let dir = cluster.dir.path();
+    fs::create_dir(dir.join("data")).unwrap();
+    fs::write(dir.join("systemctl"), SYSTEMCTL).unwrap();
+    fs::set_permissions(dir.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
+    let text = COLD_BACKUP.replace("systemctl", dir.join("systemctl").to_str().unwrap());
+    apply(&cluster, &text).await;
+    let [data, target] = ["data", "target"].map(|name| format!("{name}={}", dir.join(name).display()));
+    let calls = async |count: usize| {
+        let calls = dir.join("calls");
+        until("systemctl is called", SOON, async || {
+            (calls.exists() && lines(&calls).len() == count).then_some(())
+        })
+        .await;
+    };
+
+    fs::write(dir.join("hang"), "").unwrap();
+    let id = &cluster.submit(&["--job", "cold-backup", "--param", &data, "--param", &target]).await;
+    calls(1).await;
+    succeeds(&cluster, &["task", "cancel", id]).await;
+    cluster.cli(&["job", "status", id, "--wait"]).await.refused(125, &["cancelled"]);
+    assert_eq!(states(&cluster, id).await, ["cancelled", "cancelled", "succeeded", "cancelled"]);
+
+    succeeds(&cluster, &["task", "retry", id]).await;
+    calls(3).await;
+    succeeds(&cluster, &["task", "cancel", "--skip-cleanup", id]).await;
+    let skipped = "step stop was not undone on n2, because cleanup start was skipped";
+    cluster.cli(&["job", "status", id, "--wait"]).await.refused(125, &[skipped]);
+
+    // The copy fails, because the target does not exist.
+    fs::remove_file(dir.join("hang")).unwrap();
+    succeeds(&cluster, &["task", "retry", id]).await;
+    cluster.cli(&["job", "status", id, "--wait"]).await.refused(2, &["step copy failed"]);
+
+    apply(
+        &cluster,
+        &text.replace("'tar -C", "'mkdir \"$TASKD_PARAM_TARGET\"; tar -C").replace("gzip -f", "test -s"),
+    )
+    .await;
+    let plan = succeeds(&cluster, &["job", "resume", id, "--current-definition", "--dry-run"]).await.stdout;
+    assert_eq!(
+        [&row(&plan, "stop")[1..], &row(&plan, "copy")[1..]],
+        [["unchanged", "run"], ["changed", "run"]]
+    );
+    succeeds(&cluster, &["job", "resume", id, "--current-definition"]).await;
+    let status = succeeds(&cluster, &["job", "status", id, "--wait"]).await.stdout;
+    assert_eq!(row(&status, "start")[1..4], ["(undoes", "stop)", "succeeded"]);
+    assert_eq!(lines(&dir.join("calls")), ["stop n2", "start n2"].repeat(4));
+    let archive = fs::read(dir.join(format!("target/{id}.tar"))).unwrap();
+    assert!(String::from_utf8_lossy(&archive).contains("stop\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_is_published_only_if_it_has_changed() {
+    let cluster = Cluster::start(3).await;
+    apply(&cluster, BRANCH).await;
+    let dir = cluster.dir.path();
+    let [source, target] = ["source", "target"].map(|name| format!("{name}={}", dir.join(name).display()));
+    fs::write(dir.join("target"), "0").unwrap();
+    for (content, backup, expected) in [
+        ("0", "backup=true", ["succeeded", "skipped", "skipped", "succeeded"]),
+        ("1", "backup=true", ["failed", "succeeded", "succeeded", "succeeded"]),
+        ("2", "backup=false", ["failed", "skipped", "succeeded", "succeeded"]),
+    ] {
+        fs::write(dir.join("source"), content).unwrap();
+        let run =
+            ["job", "run", "publish", "--wait", "--param", &source, "--param", &target, "--param", backup];
+        let ran = succeeds(&cluster, &run).await;
+        assert_eq!(states(&cluster, ran.stdout.trim()).await, expected);
+        assert_eq!(row(&ran.stderr, "compare").contains(&"(allowed)"), content != "0", "{ran:?}");
+        let result = cluster.task(ran.stdout.trim()).await["result"].to_string();
+        assert!(result.contains("checksum") && result.contains("target"), "{result}");
+    }
+    assert_eq!(["target", "target.old"].map(|name| fs::read_to_string(dir.join(name)).unwrap()), ["2", "0"]);
+}
