@@ -12,7 +12,7 @@ use task_engine::{Annotation, Control, Engine, Now, why_finished};
 use task_store::Task;
 
 use crate::Active;
-use crate::steps::timeout_ms;
+use crate::load::timeout_ms;
 
 /// Number of pending cleanups that a run's note names.
 const CLEANUPS_NAMED: usize = 3;

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use jobs::{Mode, Outcome, Run, StepId};
+use proto::api::{ApiError, ApiErrorKind};
+use proto::job::Job;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use task_engine::{Definition, Engine};
@@ -146,4 +148,22 @@ fn outcome(task: &Task, state: TaskState) -> Outcome {
         _ => None,
     };
     Outcome { state, exit_code }
+}
+
+/// Returns the step with this name, or an error that suggests another.
+pub(crate) fn find_step(run: &Run, id: TaskId, name: &str) -> Result<StepId, ApiError> {
+    run.step_id(name).ok_or_else(|| {
+        let near = text::nearest(name, run.job().steps.iter().map(|step| step.name.as_str()));
+        let hint = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
+        ApiError::new(
+            ApiErrorKind::NotFound,
+            format!("run {id} has no step {:?}{hint}", text::excerpt(name, 64)),
+        )
+    })
+}
+
+/// Returns the timeout of a whole run, in milliseconds. That of a task on all nodes applies to each node instead.
+pub(crate) fn timeout_ms(task: &Task, job: &Job) -> Option<u64> {
+    let own = task.spec.run_timeout_ms.filter(|_| task.spec.rules().job.is_some());
+    own.into_iter().chain(job.timeout_ms).min()
 }

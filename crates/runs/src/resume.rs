@@ -10,9 +10,8 @@ use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Definition, Engine, Unmet, invalid};
 use task_store::{Owner, RunRecord, Task};
 
-use crate::load::{NodeLists, first_outcome, load_as, node_lists, restore};
+use crate::load::{NodeLists, find_step, first_outcome, load_as, node_lists, restore};
 use crate::nodes::{NODES_PREFIX, nodes_entry};
-use crate::views::find_step;
 
 /// The steps of a stopped run that have to run again.
 struct Repetition {

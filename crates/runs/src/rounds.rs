@@ -8,10 +8,9 @@ use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{EventCursor, Task, TaskEvent};
 
-use crate::load::load_run;
+use crate::load::{load_run, timeout_ms};
 use crate::nodes::Health;
 use crate::resume::next_record;
-use crate::steps::timeout_ms;
 use crate::{Active, Position, Runs};
 
 /// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.

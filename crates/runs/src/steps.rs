@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jobs::{Run, StepId};
 use proto::TaskId;
-use proto::job::{ITEMS_MAX, Job};
+use proto::job::ITEMS_MAX;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Control, Engine, Now};
@@ -276,10 +276,4 @@ pub(crate) fn progress(run: &Run) -> Progress {
         steps => (run.finished_steps(), steps.len(), "steps"),
     };
     Progress::new(u8::try_from(done * 100 / all.max(1)).ok(), Some(&format!("{done} of {all} {unit}")))
-}
-
-/// Returns the timeout of a whole run, in milliseconds. That of a task on all nodes applies to each node instead.
-pub(crate) fn timeout_ms(task: &Task, job: &Job) -> Option<u64> {
-    let own = task.spec.run_timeout_ms.filter(|_| task.spec.rules().job.is_some());
-    own.into_iter().chain(job.timeout_ms).min()
 }

@@ -14,7 +14,7 @@ use text::excerpt;
 
 use crate::Runs;
 use crate::finish::step_failure;
-use crate::load::load_run;
+use crate::load::{find_step, load_run};
 use crate::steps::progress;
 
 /// Number of schedules that a job lists.
@@ -124,15 +124,6 @@ impl Runs {
             setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
         (format!("{lead}; {name}: {why}"), Some(format!("taskd job status {}", task.id())))
     }
-}
-
-/// Returns the step with this name, or an error that suggests another.
-pub(crate) fn find_step(run: &Run, id: TaskId, name: &str) -> Result<StepId, ApiError> {
-    run.step_id(name).ok_or_else(|| {
-        let near = text::nearest(name, run.job().steps.iter().map(|step| step.name.as_str()));
-        let hint = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));
-        ApiError::new(ApiErrorKind::NotFound, format!("run {id} has no step {:?}{hint}", excerpt(name, 64)))
-    })
 }
 
 /// Returns all jobs, or the one with this name.

@@ -21,7 +21,9 @@ const TIMEOUT_MS: u64 = 600_000;
 fn pairs(job: &Job) -> Vec<(StepId, StepId)> {
     let setup = |name: &str| job.steps.iter().position(|it| it.name == name && it.undoes.is_none());
     let cleanups = job.steps.iter().enumerate().filter_map(|(id, step)| Some((id, step.undoes.as_ref()?)));
-    cleanups.take(CLEANUPS_MAX).filter_map(|(id, name)| Some((setup(name)?, id))).collect()
+    let pairs = cleanups.take(CLEANUPS_MAX).filter_map(|(id, name)| Some((setup(name)?, id)));
+    let mut undone = BTreeSet::new();
+    pairs.filter(|(setup, _)| undone.insert(*setup)).collect()
 }
 
 fn scope(job: &Job, (setup, cleanup): (StepId, StepId)) -> BTreeSet<StepId> {

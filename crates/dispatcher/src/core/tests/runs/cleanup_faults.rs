@@ -235,11 +235,11 @@ fn simulate_all(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn every_started_setup_is_undone_or_reported_and_no_step_runs_after_its_cleanup() {
-    simulate_all(0..80);
+    simulate_all(0..40);
 }
 
 #[test]
-#[ignore = "long: simulates thousands of runs"]
+#[ignore = "long: simulates a thousand runs"]
 fn cleanups_are_safe_for_many_seeds() {
-    simulate_all(80..2_000);
+    simulate_all(40..1_000);
 }

@@ -146,6 +146,22 @@ fn a_lost_setup_is_not_repeated_on_another_node() {
 }
 
 #[test]
+fn a_cleanup_waits_for_an_attempt_that_a_late_success_has_superseded() {
+    let (mut leader, _) = begin(valid_job(backup()));
+    leader.succeed_in_turn("stop");
+    let lost = leader.running()["copy"];
+    leader.report(lost, AttemptEnd::Lost { reason: "fenced".to_owned() }, None);
+    leader.pass(500);
+    assert_ne!(leader.running()["copy"], lost);
+    leader.report(lost, AttemptEnd::Exited { code: 0 }, None);
+    leader.pass(2_000);
+    assert_eq!((leader.task(lost.task).state(), leader.names()), (TaskState::Succeeded, "copy".to_owned()));
+    leader.exit("copy", 143, None);
+    leader.pass(2_000);
+    assert_eq!(leader.names(), "start");
+}
+
+#[test]
 fn only_the_started_items_and_nodes_are_undone() {
     let (mut items, mut nodes) = (backup(), backup());
     let fan_out = on_all_nodes(Some(1)).rules().fan_out;
