@@ -243,8 +243,10 @@ fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
     (reason, Some(format!("taskd task why {}", holder.task)))
 }
 
-const fn is_stopped(run: &Task) -> bool {
+fn is_stopped(run: &Task) -> bool {
+    // A cancelled run fails if one of its cleanups does.
     matches!(run.state(), TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut)
+        || run.state() == TaskState::Failed && run.previous_state() == Some(TaskState::Cancelling)
 }
 
 /// Returns the number of tasks that each step lists in the view of a run with this many steps.

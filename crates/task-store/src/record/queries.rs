@@ -137,8 +137,12 @@ impl Task {
 
     /// Returns true if the task ended before the conditions of its dependencies were met.
     pub fn ended_while_blocked(&self) -> bool {
-        let last_step = self.history.as_deref().and_then(|history| history.steps.last());
-        self.was_cancelled_by_dependency() || last_step.is_some_and(|step| step.state == TaskState::Blocked)
+        self.was_cancelled_by_dependency() || self.previous_state() == Some(TaskState::Blocked)
+    }
+
+    /// Returns the state that preceded the current one, if the history has it.
+    pub fn previous_state(&self) -> Option<TaskState> {
+        Some(self.history.as_deref()?.steps.last()?.state)
     }
 
     /// Returns true if the record shows that no runner has started the attempt with this number.

@@ -86,6 +86,7 @@ fn a_failed_cleanup_is_reported_and_a_resumed_run_completes_it_first() {
     leader.cancel(run);
     leader.exit("copy", 143, None);
     leader.exit("start", 3, Some("port in use"));
+    assert_eq!(leader.states(run), (TaskState::Failed, "succeeded cancelled failed".to_owned()));
     let note = format!("step stop was not undone on {node}, because cleanup start failed: ");
     assert!(leader.note(run).starts_with(&note), "{}", leader.note(run));
     let [notice] = &leader.core().notices().notices_of("ops")[..] else { panic!("one notice") };
