@@ -11,14 +11,14 @@ mod result;
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use proto::job::Capture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::result::ResultError;
+pub(crate) use self::result::{RAW_RESULT_BYTES_MAX, ResultError};
 use crate::store;
 
 /// Environment variable with the path of the file that contains the results of the preceding steps.
@@ -65,7 +65,7 @@ pub(crate) struct ContextFiles {
     pub(crate) dir: PathBuf,
     pub(crate) has_inputs: bool,
     pub(crate) wants_result: bool,
-    /// The format of the standard output, if that is the result. It is then redirected to the result file.
+    /// The format of the standard output, if that is the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) capture: Option<Capture>,
 }
@@ -86,14 +86,6 @@ impl ContextFiles {
         chown(&self.dir, user, group)
     }
 
-    /// Creates the result file if the standard output is captured, and returns it for writing. Must be called before the task runs.
-    pub(crate) fn captured_output(&self) -> io::Result<Option<File>> {
-        // Appending keeps the order if a program also opens `/dev/stdout`.
-        let create =
-            |_| File::options().append(true).create_new(true).mode(0o600).open(self.dir.join(RESULT_FILE));
-        self.capture.map(create).transpose()
-    }
-
     /// Returns the environment variables with the paths of the files. Must be called in the task's own process, after it has
     /// switched users. `opened` is the directory, opened before the switch.
     pub(crate) fn variables(&self, opened: Option<&File>) -> Vec<(&'static str, PathBuf)> {
@@ -108,12 +100,12 @@ impl ContextFiles {
     }
 
     /// Returns the task's result as JSON, or `None` if there is none. `user` is the task's user ID if it is not the daemon's.
-    /// Blocking.
-    pub(crate) fn result(&self, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
-        if self.wants_result {
-            result::read(&self.dir.join(RESULT_FILE), user, self.capture)
-        } else {
-            Ok(None)
+    /// `stdout` is the standard output if that is captured. Blocking.
+    pub(crate) fn result(&self, user: Option<u32>, stdout: &[u8]) -> Result<Option<Box<str>>, ResultError> {
+        match self.capture {
+            _ if !self.wants_result => Ok(None),
+            Some(_) => result::encode(stdout, self.capture),
+            None => result::read(&self.dir.join(RESULT_FILE), user),
         }
     }
 }

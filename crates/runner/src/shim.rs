@@ -41,6 +41,7 @@ pub(crate) mod server;
 mod settings;
 mod signals;
 pub(crate) mod stage;
+mod stdout;
 mod supervise;
 pub(crate) mod tail;
 mod termination;

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::store;
 
 /// The maximum size of a result file, in bytes. It exceeds the limit of a result because indentation is removed.
-const FILE_BYTES_MAX: usize = 16 * RESULT_BYTES_MAX;
+pub(crate) const RAW_RESULT_BYTES_MAX: usize = 16 * RESULT_BYTES_MAX;
 
 /// The reason why a result file yields no result. Every variant except `Io` is the task's fault.
 #[derive(Debug, thiserror::Error)]
@@ -50,23 +50,20 @@ impl From<io::Error> for ResultError {
 
 /// Returns the result in the file at `path`, or `None` if the file is missing. If `user` is set, the file must belong to
 /// that user, because this process can read files that the task can only link or rename.
-pub(super) fn read(
-    path: &Path,
-    user: Option<u32>,
-    capture: Option<Capture>,
-) -> Result<Option<Box<str>>, ResultError> {
+pub(super) fn read(path: &Path, user: Option<u32>) -> Result<Option<Box<str>>, ResultError> {
     let Some(file) = if_exists(store::open(path))? else { return Ok(None) };
     let metadata = file.metadata()?;
     if metadata.nlink() > 1 || user.is_some_and(|user| user != metadata.uid()) {
         return Err(ResultError::Replaced);
     }
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    encode(&bytes, capture)
+    file.take(RAW_RESULT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    encode(&bytes, None)
 }
 
-fn encode(bytes: &[u8], capture: Option<Capture>) -> Result<Option<Box<str>>, ResultError> {
-    if bytes.len() > FILE_BYTES_MAX {
+/// Converts the content of a result file, or captured output in the given format, to JSON.
+pub(super) fn encode(bytes: &[u8], capture: Option<Capture>) -> Result<Option<Box<str>>, ResultError> {
+    if bytes.len() > RAW_RESULT_BYTES_MAX {
         return Err(ResultError::TooLarge);
     }
     let text = str::from_utf8(bytes).map_err(|_| ResultError::NotUtf8)?;
@@ -157,7 +154,7 @@ mod tests {
         let path = dir.path().join("result");
         fs::write(&path, "7").unwrap();
         let owner = path.metadata().unwrap().uid();
-        assert_eq!(read(&path, Some(owner), None).unwrap().as_deref(), Some("7"));
-        assert!(matches!(read(&path, Some(owner + 1), None), Err(ResultError::Replaced)));
+        assert_eq!(read(&path, Some(owner)).unwrap().as_deref(), Some("7"));
+        assert!(matches!(read(&path, Some(owner + 1)), Err(ResultError::Replaced)));
     }
 }

@@ -91,8 +91,8 @@ pub(super) fn run(
         }
         Err(NotStarted::Failed(fault)) => fault.into(),
     };
-    let (End { end, began, node_failed }, result) = collect_result(&start.task, end);
-    let Observed { leftovers, mut usage, checkpoint, pool } = observed;
+    let Observed { leftovers, mut usage, checkpoint, stdout, pool } = observed;
+    let (End { end, began, node_failed }, result) = collect_result(&start.task, end, &stdout);
     if let Some(usage) = &mut usage {
         usage.output_bytes = capture.total();
     }
@@ -139,9 +139,9 @@ fn read_order(dir: &Path, state: &ShimState) -> io::Result<Option<StartFile>> {
 }
 
 /// Reads the result of a task that has succeeded. Returns another end if the result is unusable.
-fn collect_result(task: &Task, end: End) -> (End, Option<Box<str>>) {
+fn collect_result(task: &Task, end: End, stdout: &[u8]) -> (End, Option<Box<str>>) {
     let Some(context) = task.context.as_ref().filter(|_| end.end.is_success()) else { return (end, None) };
-    match context.result(task.stage.identity.map(|(user, _)| user)) {
+    match context.result(task.stage.identity.map(|(user, _)| user), stdout) {
         Ok(result) => (end, result),
         Err(ResultError::Io(error)) => {
             (End { began: true, ..Fault::own("read the task's result", &error).into() }, None)

@@ -75,7 +75,7 @@ pub(super) fn run(mut link: &UnixStream) -> io::Result<()> {
     let (mounts, settings) = (MountWatch::open().ok(), Settings::read());
     let signals = signals::block(&[Signal::SIGCHLD])?;
     let mut is_first = true;
-    while let Some((Assignment { task, about, position }, [output, progress])) = receive(link)? {
+    while let Some((Assignment { task, about, position }, [output, stdout, progress])) = receive(link)? {
         // If this fails, the task runs with low process ids, which other tasks may have too.
         if set_next_pid(position).is_err() && std::mem::take(&mut is_first) {
             let _ = skip_pids(position);
@@ -86,7 +86,7 @@ pub(super) fn run(mut link: &UnixStream) -> io::Result<()> {
         // Scripts that were written for containers log to `/proc/1/fd/1`.
         dup2_stdout(&output)?;
         dup2_stderr(&output)?;
-        let streams = Streams { output: output.as_fd(), progress: progress.as_fd() };
+        let streams = Streams { output: output.as_fd(), stdout: stdout.as_fd(), progress: progress.as_fd() };
         let started = stage::start(&Task { about, ..task }, streams, Starter::Init);
         let (mut reports, mut totals) = (Vec::new(), Totals::default());
         match started {
@@ -111,10 +111,10 @@ pub(super) fn run(mut link: &UnixStream) -> io::Result<()> {
 }
 
 /// Waits for the next task, with the pipes for its output and its progress. Returns none if the shim has closed the socket.
-fn receive(mut link: &UnixStream) -> io::Result<Option<(Assignment, [OwnedFd; 2])>> {
+fn receive(mut link: &UnixStream) -> io::Result<Option<(Assignment, [OwnedFd; 3])>> {
     let mut length = [0; size_of::<usize>()];
     let (count, pipes) = message::receive_bytes(link.as_fd(), &mut length)?;
-    let Ok(pipes) = <[OwnedFd; 2]>::try_from(pipes) else { return Ok(None) };
+    let Ok(pipes) = <[OwnedFd; 3]>::try_from(pipes) else { return Ok(None) };
     link.read_exact(&mut length[count..])?;
     let mut json = vec![0; usize::from_ne_bytes(length)];
     link.read_exact(&mut json)?;

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 /// Upper bound on the size of a message, in bytes: two long paths, each byte written as a number.
 pub(super) const BYTES_MAX: usize = 64 * 1024;
 /// Upper bound on the descriptors in one message.
-const DESCRIPTORS_MAX: usize = 2;
+const DESCRIPTORS_MAX: usize = 3;
 
 /// Creates two connected sockets that preserve message boundaries and never block.
 pub(super) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {

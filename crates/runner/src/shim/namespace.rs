@@ -57,7 +57,8 @@ impl Init {
     pub(super) fn assign(&mut self, assignment: &Assignment, streams: Streams<'_>) -> io::Result<()> {
         let json = serde_json::to_vec(assignment)?;
         let bytes = [&json.len().to_ne_bytes(), json.as_slice()].concat();
-        let sent = message::send_bytes(self.link.as_fd(), &bytes, &[streams.output, streams.progress])?;
+        let pipes = [streams.output, streams.stdout, streams.progress];
+        let sent = message::send_bytes(self.link.as_fd(), &bytes, &pipes)?;
         self.link.write_all(&bytes[sent..])
     }
 

@@ -74,8 +74,10 @@ pub(crate) struct Stage {
 /// The pipes to which a task writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Streams<'s> {
-    /// The pipe for standard output and standard error.
+    /// The pipe for the task's log, which receives its standard error.
     pub(super) output: BorrowedFd<'s>,
+    /// The pipe for standard output. It is the same as `output`, unless the standard output is the task's result.
+    pub(super) stdout: BorrowedFd<'s>,
     pub(super) progress: BorrowedFd<'s>,
 }
 
@@ -207,21 +209,17 @@ impl Launch<'_> {
 
     /// Sets the descriptors that the program inherits. Must be called while the process has the daemon's access rights.
     fn connect_streams(&self) -> io::Result<()> {
-        let Streams { output, progress } = self.streams;
+        let Streams { output, stdout, progress } = self.streams;
         let stdin = File::open(self.task.stdin.as_deref().unwrap_or("/dev/null".as_ref()))?;
-        let captured =
-            self.task.context.as_ref().map(|context| context.captured_output()).transpose()?.flatten();
         if let Some((user, group)) = self.task.stage.identity {
-            captured.iter().try_for_each(|file| fchown(file, Some(user), Some(group)))?;
             // Otherwise a program could not open `/dev/stdout`. `/dev/null` belongs to the machine.
             let own_stdin = self.task.stdin.as_ref().map(|_| stdin.as_fd());
-            for stream in [output, progress].into_iter().chain(own_stdin) {
+            for stream in [output, stdout, progress].into_iter().chain(own_stdin) {
                 let _ = fchown(stream, Some(user), Some(group));
             }
         }
         dup2_stdin(stdin)?;
-        // The file is closed here, because it may have the number of the descriptor for progress reports.
-        captured.map_or_else(|| dup2_stdout(output), dup2_stdout)?;
+        dup2_stdout(stdout)?;
         dup2_stderr(output)?;
         #[expect(unsafe_code, reason = "only the standard streams have a safe `dup2`")]
         // SAFETY: this process does not use the descriptor that is replaced. The flag stays set if both numbers are equal.

@@ -22,6 +22,7 @@ use super::orders::Orders;
 use super::progress::ProgressPipe;
 use super::server::Pool;
 use super::stage::Streams;
+use super::stdout::StdoutPipe;
 use super::termination::{Step, Termination};
 use super::tree::{End, Tree};
 use super::wire::{BEGINNING, Order, ProcessId, ShimState, ShimStatus, StartFile, line};
@@ -82,6 +83,8 @@ pub(super) struct Observed {
     pub(super) usage: Option<Usage>,
     /// The task's latest checkpoint.
     pub(super) checkpoint: Option<Checkpoint>,
+    /// The standard output, if it is the task's result.
+    pub(super) stdout: Vec<u8>,
     /// The kind of attempts that the shim could run next. None unless all processes have exited by themselves.
     pub(super) pool: Option<Pool>,
 }
@@ -110,6 +113,7 @@ pub(super) struct Supervisor<'c> {
     output: PipeReader,
     output_open: bool,
     capture: &'c mut Capture,
+    stdout: StdoutPipe,
     progress: ProgressPipe,
 }
 
@@ -134,11 +138,18 @@ impl<'c> Supervisor<'c> {
         let (output, output_writer) = io::pipe()?;
         fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(io::Error::from)?;
         let (progress, progress_writer) = ProgressPipe::open()?;
-        let streams = Streams { output: output_writer.as_fd(), progress: progress_writer.as_fd() };
+        let mut stdout = StdoutPipe::default();
+        let captured = start.task.context.as_ref().and_then(|context| context.capture);
+        let stdout_writer = captured.map(|_| stdout.open()).transpose()?;
+        let streams = Streams {
+            output: output_writer.as_fd(),
+            stdout: stdout_writer.as_ref().unwrap_or(&output_writer).as_fd(),
+            progress: progress_writer.as_fd(),
+        };
         let mut task = start.task.clone();
         task.env.push((PROGRESS_VARIABLE.to_owned(), PROGRESS_FD.to_string()));
         let tree = Tree::prepare(task, start, streams, &mut shim.init)?;
-        drop((output_writer, progress_writer));
+        drop((output_writer, stdout_writer, progress_writer));
         // The order matters: whoever renames the start file finds either this state, or a shim that starts nothing.
         let state = ShimState { tree: tree.root(), ..state };
         let recorded = store::write_new(&dir.join(store::SHIM_STATE), &state);
@@ -163,7 +174,7 @@ impl<'c> Supervisor<'c> {
         }
         tree.begin();
         let output_open = true;
-        Ok(Self { shim, tree, termination, orders, output, output_open, capture, progress })
+        Ok(Self { shim, tree, termination, orders, output, output_open, capture, stdout, progress })
     }
 
     /// Supervises the process tree until all of it is gone, and returns its end.
@@ -172,6 +183,7 @@ impl<'c> Supervisor<'c> {
         observed.checkpoint = self.progress.latest().checkpoint.clone();
         let end = end?;
         observed.usage = self.tree.usage();
+        observed.stdout = self.stdout.into_bytes();
         let has_namespace = self.tree.has_namespace();
         self.shim.init = self.tree.into_init();
         observed.pool = match (has_namespace, &self.shim.init) {
@@ -278,6 +290,7 @@ impl<'c> Supervisor<'c> {
         let mut fds: Vec<PollFd<'_>> = [self.shim.signals.as_fd(), self.shim.alarm.as_fd()]
             .into_iter()
             .chain(self.output_open.then(|| self.output.as_fd()))
+            .chain(self.stdout.fd())
             .chain(self.tree.fd())
             .chain(self.progress.fd())
             .chain(self.orders.fds())
@@ -289,8 +302,9 @@ impl<'c> Supervisor<'c> {
         }
     }
 
-    /// Moves the task's output to the disk, at most `rounds` buffers.
+    /// Moves the task's log to the disk, and its captured standard output to memory, at most `rounds` buffers of each.
     fn pump(&mut self, rounds: usize) {
+        self.stdout.pump(rounds * CHUNK_BYTES);
         let mut buffer = [0; CHUNK_BYTES];
         for _ in 0..rounds {
             if !self.output_open {

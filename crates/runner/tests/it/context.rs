@@ -72,19 +72,17 @@ async fn a_command_reads_its_inputs_and_returns_only_a_valid_result() {
             };
             assert!(is_expected, "{user:?}, {mode:o}, {script}: {outcome:?}");
         }
-        start_capturing(
-            &node,
-            19,
-            "echo 1; echo log >&2; echo 2 >>/dev/stdout; echo 3",
-            Some(Capture::Lines),
-        )
-        .await;
+        start_capturing(&node, 19, "echo 1; echo log >&2; echo 2 >/dev/stdout; echo 3", Some(Capture::Lines))
+            .await;
         assert_eq!(
             outcome(&link, 19).await.result.as_deref(),
             Some(r#"["1","2","3"]"#),
             "{user:?}, {mode:o}"
         );
         assert_eq!(node.text(attempt(19)).await, "log\n");
+        start_capturing(&node, 18, "head -c 20000000 /dev/zero", Some(Capture::Text)).await;
+        let end = outcome(&link, 18).await.end;
+        assert!(matches!(&end, AttemptEnd::Refused { message } if message.contains("too large")), "{end:?}");
         node.start(attempt(20), sh("echo \"[$TASKD_RESULT_FILE$TASKD_INPUTS_FILE]\"")).await;
         assert_eq!(outcome(&link, 20).await.tail, None);
         assert_eq!(node.text(attempt(20)).await, "[]\n");
