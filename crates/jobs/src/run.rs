@@ -378,9 +378,11 @@ impl Run {
         self.ready.range(from..).next().copied()
     }
 
-    /// Returns the step and the item for which the next task has to be [created](Self::created).
-    pub fn next_start(&mut self) -> Option<(StepId, Option<u32>)> {
-        while let Some(id) = self.startable.first().copied() {
+    /// Returns the step and the item for which the next task has to be [created](Self::created). With `only_cleanups`, ignores
+    /// the other steps.
+    pub fn next_start(&mut self, only_cleanups: bool) -> Option<(StepId, Option<u32>)> {
+        while let Some(id) = self.startable.iter().copied().find(|id| !only_cleanups || self.is_cleanup(*id))
+        {
             let parallel = self.job.steps[id].task.rules().fan_out.and_then(|it| it.parallel);
             let (total, may_start) = (self.total(id).unwrap_or(0), !self.is_halted(id) && self.may_start(id));
             let step = &mut self.steps[id];

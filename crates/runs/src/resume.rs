@@ -166,13 +166,20 @@ fn replace_definition(
     })?;
     jobs::check_locks(&job, &task.spec.rules().limits).map_err(invalid)?;
     let old_lists = node_lists(engine, task.id(), record, old.job().steps.len());
+    let [old_setups, new_setups] = [old.job(), &job].map(|job| {
+        std::collections::BTreeSet::from_iter(job.steps.iter().filter_map(|it| it.undoes.clone()))
+    });
     let (mut valid_from, mut restart, mut lists) = (Vec::new(), Vec::new(), Vec::new());
     for (id, step) in job.steps.iter().enumerate() {
         let before = old.step_id(&step.name);
         // Tasks with the name of a new step belong to an earlier definition.
         valid_from.push(before.map_or(record.round + 1, |it| record.valid_from(it)));
         lists.push(before.and_then(|it| old_lists[it].clone()).filter(|_| jobs::outline(step).all_nodes));
-        if before.is_some_and(|it| record.restart.contains(&it) || !has_same_role(&old.job().steps[it], step))
+        // Without its cleanup, nothing would show that a setup has been undone.
+        let has_lost_cleanup = old_setups.contains(&step.name) && !new_setups.contains(&step.name);
+        if has_lost_cleanup
+            || before
+                .is_some_and(|it| record.restart.contains(&it) || !has_same_role(&old.job().steps[it], step))
         {
             restart.push(id);
         }

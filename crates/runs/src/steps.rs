@@ -109,8 +109,7 @@ impl Runs {
 
         let has_timed_out = is_idle
             && active.obstacle.as_ref().is_some_and(|(_, since)| now.at.since(*since) >= OBSTACLE_TIMEOUT);
-        let has_cleanups = (0..active.run.job().steps.len()).any(|step| active.run.is_cleanup(step));
-        if has_timed_out && has_cleanups {
+        if has_timed_out && (0..active.run.job().steps.len()).any(|step| active.run.is_cleanup(step)) {
             // The stop must be in the log before a cleanup is, or the next leader could start the step after the cleanup.
             let obstacle = active.obstacle.take().map(|(obstacle, _)| obstacle);
             engine.annotate(id, Annotation::Round(RunRecord { obstacle, ..parent.record }));
@@ -150,10 +149,11 @@ impl Runs {
         room: &mut u64,
         work: &mut usize,
     ) -> Result<(), Obstacle> {
-        let (mut from, mut awaited) = (0, None);
+        // Once a step has been rejected, only cleanups are created, because they must not wait for room.
+        let (mut from, mut awaited, mut rejected) = (0, None, None);
         while *work > 0 && run.open().len() < OPEN_MAX {
             let own = (parent.id, &parent.spec);
-            let (step, index, problem) = if let Some((step, index)) = run.next_start() {
+            let (step, index, problem) = if let Some((step, index)) = run.next_start(rejected.is_some()) {
                 // The inputs are the same for all tasks of a step.
                 let is_first = run.tasks(step, 0).next().is_none();
                 if is_first && run.is_cleanup(step) && has_open_attempts(engine, run) {
@@ -167,6 +167,10 @@ impl Runs {
                 if run.is_cleanup(step) || !run.may_start(step) {
                     prepare_stored(engine, run, step, None);
                     from = 0;
+                    continue;
+                }
+                if rejected.is_some() {
+                    from = step + 1;
                     continue;
                 }
                 let selected = run.select(step, &|id| engine.step_result(id));
@@ -206,12 +210,18 @@ impl Runs {
                 // A cleanup is always admitted. The admitted tasks of its setup limit its number.
                 *room = room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
             } else {
-                *room = admit(engine, parent.id, &spec, run.open().len() == 0, *room)?;
+                match admit(engine, parent.id, &spec, run.open().len() == 0, *room) {
+                    Ok(left) => *room = left,
+                    Err(obstacle) => {
+                        rejected = Some(obstacle);
+                        continue;
+                    }
+                }
             }
             *work -= 1;
             self.create_step(engine, now, run, (step, index), spec, problem);
         }
-        awaited.map(Obstacle::Other).map_or(Ok(()), Err)
+        rejected.or(awaited.map(Obstacle::Other)).map_or(Ok(()), Err)
     }
 
     fn create_step(

@@ -12,6 +12,10 @@ fn step(name: &str, after: &[(&str, Condition)]) -> JobStep {
     JobStep { after, ..JobStep::new(name, TaskSpec::new("noop", Vec::new())) }
 }
 
+fn command(name: &str) -> JobStep {
+    JobStep::new(name, TaskSpec::new("exec", br#"{"argv":["true"]}"#.to_vec()))
+}
+
 /// Runs a job to its end. Returns the names of the tasks in the order of their creation.
 fn play(steps: Vec<JobStep>, failing: &[&str]) -> (Run, Vec<String>) {
     let (mut run, mut names) = (Run::new(Job { steps, ..Job::default() }, BTreeMap::new()), Vec::new());
@@ -20,7 +24,7 @@ fn play(steps: Vec<JobStep>, failing: &[&str]) -> (Run, Vec<String>) {
         while let Some(step) = run.next_ready(0) {
             run.prepare(step, None, &|_| Ok(None)).unwrap();
         }
-        let Some((step, index)) = run.next_start() else { continue };
+        let Some((step, index)) = run.next_start(false) else { continue };
         let name = run.task(step, index, (TaskId::from_u128(0), &own), 0).0.name.unwrap();
         let id = TaskId::from_u128(names.len() as u128);
         run.created(step, index, id);
@@ -126,14 +130,17 @@ fn a_payload_receives_typed_values() {
 
 #[test]
 fn a_list_is_an_array_or_lines_and_must_have_been_returned() {
-    let items = |result: Option<&str>| {
+    let items_of = |source: JobStep, result: Option<&str>| {
         let each =
             JobStep { for_each: Some("\"{steps.a}\"".to_owned()), ..step("b", &[("a", Condition::Success)]) };
-        let mut run = Run::new(Job { steps: vec![step("a", &[]), each], ..Job::default() }, BTreeMap::new());
+        let mut run = Run::new(Job { steps: vec![source, each], ..Job::default() }, BTreeMap::new());
         run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
         let prepared = run.prepare(1, None, &|_| Ok(result.map(str::to_owned)));
         prepared.map(|()| Value::from_iter((0..).map_while(|index| run.item(1, index)))).ok()
     };
+    assert_eq!(items_of(step("a", &[]), Some("42")), Some(json!([42])), "only commands return lines");
+    assert_eq!(items_of(step("a", &[]), Some("{}")), None);
+    let items = |result| items_of(command("a"), result);
     assert_eq!(items(Some(r#""a\r\n\r\nb\r""#)), Some(json!(["a", "b"])));
     assert_eq!(items(Some("1.10")), Some(json!(["1.10"])));
     assert_eq!(items(Some(r#""""#)), Some(json!([])));
@@ -145,8 +152,7 @@ fn one_line_of_json_is_an_item_like_each_of_several() {
     for (result, count) in [(r#"{"id":1.10}"#, 1), (r#""{\"id\":1.10}\n{\"id\":2}""#, 2)] {
         let task = TaskSpec::new("shop.check", br#"["{item}","{item.id}"]"#.to_vec());
         let for_each = Some("\"{steps.a}\"".to_owned());
-        let steps =
-            vec![step("a", &[]), JobStep { for_each, task, ..step("b", &[("a", Condition::Success)]) }];
+        let steps = vec![command("a"), JobStep { for_each, task, ..step("b", &[("a", Condition::Success)]) }];
         let mut run = Run::new(Job { steps, ..Job::default() }, BTreeMap::new());
         run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
         run.prepare(1, None, &|_| Ok(Some(result.to_owned()))).unwrap();

@@ -50,7 +50,8 @@ impl Run {
             (None, Some(list)) => {
                 let text = json::text(list);
                 let resolved = Placeholder::parse(&text).map(|it| resolve(&text, it)).transpose()?;
-                Items::List(items(resolved.as_ref().unwrap_or(list))?)
+                let is_text = Placeholder::parse(&text).is_some_and(|it| self.is_result_file(it));
+                Items::List(items(resolved.as_ref().unwrap_or(list), is_text)?)
             }
         };
         let (mut values, mut bytes) = (BTreeMap::new(), 0);
@@ -71,6 +72,13 @@ impl Run {
         (self.steps[id].items, self.steps[id].values) = (Some(items), values);
         self.update(id);
         Ok(())
+    }
+
+    /// Returns true if the placeholder refers to a command's whole result file, which can contain lines of text.
+    fn is_result_file(&self, placeholder: Placeholder<'_>) -> bool {
+        let Source::Step(name) = placeholder.source else { return false };
+        let step = self.step_id(name).map(|id| &self.job.steps[id]);
+        placeholder.path.is_empty() && step.is_some_and(|it| it.task.kind == "exec" && it.capture.is_none())
     }
 
     /// Returns the value of a parameter or a result as JSON. `known` caches the results of steps.
@@ -232,8 +240,8 @@ fn too_large() -> String {
     )
 }
 
-/// Converts the value of `for_each` to its items, both as JSON.
-fn items(list: &str) -> Result<Vec<String>, String> {
+/// Converts the value of `for_each` to its items, both as JSON. `is_text` is true if the value can consist of lines.
+fn items(list: &str, is_text: bool) -> Result<Vec<String>, String> {
     let items: Vec<String> = match (json::elements(list), serde_json::from_str::<String>(list)) {
         (Some(elements), _) => elements.into_iter().map(str::to_owned).collect(),
         (None, Ok(text)) => {
@@ -248,7 +256,11 @@ fn items(list: &str) -> Result<Vec<String>, String> {
             );
         }
         // A single line can happen to be JSON.
-        _ => vec![json::string(list)],
+        _ if is_text => vec![json::string(list)],
+        _ if list.starts_with('{') => {
+            return Err("for_each requires an array or lines of text, but got an object".to_owned());
+        }
+        _ => vec![list.to_owned()],
     };
     match items.len() {
         ..=ITEMS_MAX => Ok(items),

@@ -28,6 +28,16 @@ impl Engine {
         let task = self.task(id)?;
         let (state, attempt) = (task.state(), attempt_id(id, task.attempt_count));
         match state {
+            TaskState::Blocked | TaskState::Queued
+                if task.run.as_ref().is_some_and(|run| run.cleans_up.is_some()) =>
+            {
+                self.abort(
+                    now,
+                    id,
+                    TaskState::Failed,
+                    "the run was cancelled before its pending cleanups ran",
+                );
+            }
             TaskState::Scheduled | TaskState::Blocked | TaskState::Queued | TaskState::Retrying => {
                 self.stop_waiting(id);
                 self.db.change(id, |task| task.finish(TaskState::Cancelled, now.wall_ms));

@@ -230,6 +230,32 @@ fn a_cleanup_runs_although_the_log_and_the_quota_admit_no_other_step() {
 }
 
 #[test]
+fn a_cleanup_does_not_wait_for_an_unrelated_step_that_is_not_admitted() {
+    let steps =
+        || valid_job([vec![step("first", &[]), step("other", &[("first", Success)])], backup()].concat());
+    let (mut leader, _) = begin(steps());
+    leader.exit("stop", 0, None);
+    let quotas = [("exec".to_owned(), Quota { queued: Some(0), ..Quota::default() })].into();
+    leader.configure(Workload { quotas, ..workload(steps()) });
+    leader.exit("first", 0, None);
+    leader.exit("copy", 0, None);
+    leader.pass(2_000);
+    assert_eq!(leader.names(), "start");
+}
+
+#[test]
+fn cancelling_a_queued_retry_still_reports_the_pending_cleanups() {
+    let (mut leader, run) = begin(Job { concurrency: Some(1), ..valid_job(backup()) });
+    leader.succeed_in_turn("stop copy");
+    leader.exit("start", 3, None);
+    leader.submit(call());
+    leader.retry(run);
+    leader.cancel(run);
+    assert_eq!(leader.task(run).state(), TaskState::Failed);
+    assert!(leader.note(run).contains("pending cleanups"), "{}", leader.note(run));
+}
+
+#[test]
 fn a_cleanup_on_a_worker_has_no_node_and_fails_if_no_worker_comes() {
     let mut steps = backup();
     steps[2].task = proto::task::TaskSpec::new("shop.open", b"{}".to_vec());

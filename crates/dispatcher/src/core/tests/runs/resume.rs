@@ -90,6 +90,17 @@ fn a_new_definition_can_fix_a_pending_cleanup_but_cannot_drop_it() {
 }
 
 #[test]
+fn an_undone_setup_is_repeated_although_the_new_definition_lacks_its_cleanup() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    leader.succeed_in_turn("stop");
+    leader.exit("copy", 1, None);
+    leader.succeed_in_turn("start");
+    leader.configure(workload(valid_job(backup()[..2].to_vec())));
+    assert_eq!(resume(&mut leader, run, &[], true, false), "stop:Run copy:Run");
+    assert_eq!(leader.names(), "stop");
+}
+
+#[test]
 fn the_options_require_the_fourth_level() {
     let mut leader = Leader::with_steps(pipeline());
     let (run, now) = (leader.submit(call()), leader.cluster.now());
