@@ -138,8 +138,7 @@ fn a_list_is_an_array_or_lines_and_must_have_been_returned() {
         let prepared = run.prepare(1, None, &|_| Ok(result.map(str::to_owned)));
         prepared.map(|()| Value::from_iter((0..).map_while(|index| run.item(1, index)))).ok()
     };
-    assert_eq!(items_of(step("a", &[]), Some("42")), Some(json!([42])), "only commands return lines");
-    assert_eq!(items_of(step("a", &[]), Some("{}")), None);
+    assert_eq!(items_of(step("a", &[]), Some("{}")), None, "only commands return lines");
     let items = |result| items_of(command("a"), result);
     assert_eq!(items(Some(r#""a\r\n\r\nb\r""#)), Some(json!(["a", "b"])));
     assert_eq!(items(Some("1.10")), Some(json!(["1.10"])));

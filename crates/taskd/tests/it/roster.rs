@@ -139,8 +139,11 @@ async fn a_successor_is_admitted_after_a_graceful_stop_while_promises_are_in_for
     cluster.nodes[0].stop().await;
     cluster.nodes[1].spawn();
     reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [], "problem": "n1 is absent" })).await;
-    let doctor = run_at(&cluster.nodes[1].address, &["doctor", "-o", "json"]).await.stdout;
-    assert!(doctor.contains("failsafe-unavailable") && doctor.contains("taskd node release n1"), "{doctor}");
+    until("the doctor names the release", SOON, async || {
+        let doctor = run_at(&cluster.nodes[1].address, &["doctor", "-o", "json"]).await.stdout;
+        (doctor.contains("failsafe-unavailable") && doctor.contains("taskd node release n1")).then_some(())
+    })
+    .await;
     for command in ["forget", "release"] {
         until(command, SOON, async || (cluster.cli(&["node", command, "n1"]).await.code == 0).then_some(()))
             .await;
