@@ -46,15 +46,22 @@ pub(super) fn kill_leaders(site: &mut Site, options: &Options, say: &dyn Fn(&str
     Ok(lost)
 }
 
-/// Discards the store's responses, and returns whether a file of tasks was stored meanwhile.
+/// Discards the store's response to the upload of a file of tasks, and returns whether there was such an upload.
+///
+/// The leader reads the manifest before it uploads, so requests and responses pass in turns until a new file has been stored.
 fn lose_response(site: &Site, proxy: &Proxy) -> Result<bool> {
-    let before = site.store.files("tasks")?.len();
-    proxy.set(|faults| faults.to_client = Flow::Drop);
     let interrupt = &site.cluster.interrupt;
+    let pass = |to_server, to_client| {
+        proxy.set(|faults| (faults.to_server, faults.to_client) = (to_server, to_client));
+        interrupt.sleep(Duration::from_millis(200))
+    };
     let stored = interrupt.until(UPLOAD_WITHIN, || {
-        interrupt.sleep(Duration::from_millis(200))?;
+        pass(Flow::Stall, Flow::Pass)?;
+        let before = site.store.files("tasks")?.len();
+        pass(Flow::Pass, Flow::Stall)?;
         Ok((site.store.files("tasks")?.len() > before).then_some(()))
     })?;
+    pass(Flow::Pass, Flow::Drop)?;
     Ok(stored.is_some())
 }
 
