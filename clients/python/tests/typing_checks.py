@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from taskd_worker import App, Context, Handle, chain, group
+from taskd_worker import App, Context, Flow, Handle, chain, group
 from typing_extensions import assert_type
 
 app = App("shop")
@@ -23,6 +23,17 @@ def hook(context: Context) -> Iterator[None]:
     yield
 
 
+@app.workflow(version=2, timeout="30d")
+def total(flow: Flow, count: int) -> int:
+    assert_type(flow.run("describe", describe.step([1], "kg")), str)
+    assert_type(flow.value("unit", lambda: "kg"), str)
+    sums = [flow.start(f"add-{number}", add.step(number, 1)) for number in range(count)]
+    assert_type(flow.first(sums).result(), int)
+    flow.first([flow.start_sleep("limit", "1d"), *sums])
+    flow.cleanup("undo", add.step(0, 0), on="never")  # type: ignore[arg-type]
+    return sum(flow.all(sums))
+
+
 async def main() -> None:
     assert_type(add(1, 2), int)
     assert_type(await describe([1], "kg"), str)
@@ -32,6 +43,9 @@ async def main() -> None:
     assert_type(app.results(add.submit_many([(1, 2)])), list[int])
     assert_type(chain(group([add.step(1, 2)]), describe.pipe("kg")).submit(), Handle[str])
 
+    assert_type(total.using(key="7").submit(count=3), Handle[int])
+
+    total.submit("3")  # type: ignore[arg-type]
     add.submit("1", 2)  # type: ignore[arg-type]
     add.on_failure(hook)  # type: ignore[type-var]
     add.step(1)  # type: ignore[call-arg]

@@ -4,15 +4,17 @@ import type { Backend, Client } from "./backend.js";
 import { Cluster } from "./client/cluster.js";
 import { resolveSettings } from "./client/settings.js";
 import type { Codec } from "./codec.js";
-import { type Context, currentAttempt } from "./context.js";
+import { type Context, currentAttempt, rejectInWorkflow } from "./context.js";
 import {
   checkDefinition,
   checkName,
   type Definition,
   type DefinitionOptions,
   type Handler,
+  type WorkflowOptions,
 } from "./definition.js";
 import { type AroundHook, execute } from "./execute.js";
+import type { Flow } from "./flow.js";
 import { Handle, type WaitOptions } from "./handle.js";
 import { Job } from "./job.js";
 import type { Json } from "./json.js";
@@ -92,21 +94,34 @@ export class App {
     handler: (...args: A) => R | Promise<R>,
   ): Task<A, R>;
   task(name: string, second: DefinitionOptions | Handler, third?: Handler): Task {
-    const [options, handler] = typeof second === "function" ? [{}, second] : [second, third];
-    const kind = `${this.name}.${name}`;
-    if (
-      typeof name !== "string" ||
-      typeof handler !== "function" ||
-      (typeof second === "function" && third)
-    ) {
-      throw new TypeError("expected app.task(name, handler) or app.task(name, options, handler)");
-    }
-    checkName("task name", name);
-    const { queue = "default", retryOn, ...defaults }: DefinitionOptions = options;
-    const definition = { kind, handler, queue, retryOn, onLost: defaults.onLost };
-    const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
-    this.#register(definition);
-    return task;
+    return this.#define(name, ...overloaded<DefinitionOptions>("task", name, second, third));
+  }
+
+  /**
+   * Defines the workflow `APP.NAME`. Its function takes a `Flow` before its arguments. The function is replayed after each wait, so it
+   * must be deterministic, await only its flow, and leave all effects to its steps.
+   */
+  workflow<A extends unknown[], R>(
+    name: string,
+    handler: (flow: Flow, ...args: A) => R | Promise<R>,
+  ): Task<A, R>;
+  workflow<A extends unknown[], R>(
+    name: string,
+    options: WorkflowOptions<Given<A>>,
+    handler: (flow: Flow, ...args: A) => R | Promise<R>,
+  ): Task<A, R>;
+  workflow(name: string, second: unknown, third?: unknown): Task {
+    const [{ version = 1, ...options }, handler] = overloaded<WorkflowOptions>(
+      "workflow",
+      name,
+      second,
+      third,
+    );
+    if (!Number.isInteger(version) || version < 1 || version >= 2 ** 32)
+      throw new TypeError(`workflow ${name}: version must be a positive integer`);
+    if ("retryOn" in options)
+      throw new TypeError(`the workflow ${name} cannot have the option retryOn: set it on a step`);
+    return this.#define(name, options, handler, version);
   }
 
   /** Returns a reference to a job of the cluster configuration, without contacting the cluster. */
@@ -229,6 +244,21 @@ export class App {
     };
   }
 
+  #define(name: string, options: DefinitionOptions, handler: Handler, version?: number): Task {
+    const { queue = "default", retryOn, ...defaults } = options;
+    const definition = {
+      kind: `${this.name}.${name}`,
+      handler,
+      queue,
+      retryOn,
+      onLost: defaults.onLost,
+      version,
+    };
+    const task = createTask(this.#client, definition, defaults, (callback) => this.#register(callback));
+    this.#register(definition);
+    return task;
+  }
+
   #register(definition: Definition): void {
     checkDefinition(definition);
     if (this.#definitions.has(definition.kind))
@@ -247,8 +277,23 @@ export class App {
   }
 
   #backend(): Backend {
+    rejectInWorkflow();
     return this.#testing ?? (this.#cluster ??= new Cluster(resolveSettings(this.#options)));
   }
+}
+
+/** Returns the options and the handler of a call whose options can be omitted. */
+function overloaded<O extends object>(
+  method: string,
+  name: string,
+  second: unknown,
+  third: unknown,
+): [Partial<O>, Handler] {
+  const [options, handler] = typeof second === "function" ? [{}, second] : [second, third];
+  if (typeof name !== "string" || typeof handler !== "function" || (typeof second === "function" && third))
+    throw new TypeError(`expected app.${method}(name, handler) or app.${method}(name, options, handler)`);
+  checkName(`${method} name`, name);
+  return [options as Partial<O>, handler as Handler];
 }
 
 function rejectUnknown(options: object, known: string[]): void {

@@ -16,6 +16,8 @@ export interface Backend {
   peek(id: string): Promise<TaskResult | undefined>;
   status(id: string): Promise<Status>;
   cancel(id: string): Promise<void>;
+  /** Sends a signal, whose value is JSON text. */
+  signal(id: string, name: string, value: string): Promise<void>;
 }
 
 /** The parts of an app that its tasks and jobs use to submit. */

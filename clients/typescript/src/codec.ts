@@ -25,6 +25,20 @@ export function encodeArguments(args: unknown[], name: string, codec: Codec | un
 }
 
 /**
+ * Serializes a signal or a value of a workflow.
+ *
+ * @internal
+ */
+export function encodeValue(
+  value: unknown,
+  name: string,
+  bytesMax: number,
+  codec: Codec | undefined,
+): string {
+  return encode(codec ? wrap(value ?? null, codec) : (value ?? null), name, bytesMax);
+}
+
+/**
  * Serializes a result. The handler's work is done, so a value that is not JSON is converted instead of rejected.
  *
  * @throws RangeError if the result is too large.

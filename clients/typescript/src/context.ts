@@ -68,8 +68,31 @@ export interface Context {
  * @internal
  */
 export const currentAttempt = new AsyncLocalStorage<
-  { start: Start; traceparent: string | undefined; context(): Context } | undefined
+  | {
+      start: Start;
+      traceparent: string | undefined;
+      context(): Context;
+      /** Set while a workflow function runs. */
+      replay?: { abort(error: unknown): void };
+    }
+  | undefined
 >();
+
+/**
+ * Rejects an action that every replay of a workflow function would repeat.
+ *
+ * @internal
+ */
+export function rejectInWorkflow(): void {
+  const replay = currentAttempt.getStore()?.replay;
+  if (!replay) return;
+  const error = new Error(
+    "a workflow function cannot submit tasks or use handles, because it is replayed: " +
+      "use flow.run(name, task.step(...)), or move the call into a step or flow.value()",
+  );
+  replay.abort(error);
+  throw error;
+}
 
 /**
  * Runs work that no attempt has to wait for, such as a request that several attempts share.

@@ -14,6 +14,25 @@ export interface DefinitionOptions<A extends unknown[] = unknown[]> extends Task
   retryOn?: readonly ErrorClass[] | ((error: unknown) => boolean) | undefined;
 }
 
+/** The options of a task that do not apply to a workflow, which has no attempts of its own. */
+export const ATTEMPT_OPTIONS = [
+  "retries",
+  "retryBackoff",
+  "retryBackoffMax",
+  "progressTimeout",
+  "stopGrace",
+  "onLost",
+] as const;
+
+/** The options of `app.workflow`. `timeout` limits the whole workflow. */
+export interface WorkflowOptions<A extends unknown[] = unknown[]> extends Omit<
+  DefinitionOptions<A>,
+  (typeof ATTEMPT_OPTIONS)[number] | "retryOn"
+> {
+  /** The version of the code, which new workflows retain as `flow.version`. The default is 1. */
+  version?: number | undefined;
+}
+
 /** A task that has failed and will not be retried. */
 export interface Failure<A extends unknown[] = unknown[]> {
   readonly id: string;
@@ -39,6 +58,8 @@ export interface Definition {
   readonly onLost?: DefinitionOptions["onLost"];
   /** True if the handler is a failure callback, which receives a `Failure`. */
   readonly isCallback?: boolean;
+  /** Set if the handler is a workflow function, which receives a `Flow` before its arguments. */
+  readonly version?: number;
   /** The kind of the task's failure callback. */
   failureKind?: string;
 }
@@ -49,6 +70,13 @@ export function checkName(what: string, name: unknown): void {
   throw new TypeError(
     `invalid ${what} ${JSON.stringify(name)}: expected at most 64 letters, digits, '.', '_' or '-'`,
   );
+}
+
+/** @internal */
+export function checkStepName(name: unknown): void {
+  if (typeof name === "string" && /^[^\p{Cc}\p{Surrogate}]+$/u.test(name) && Buffer.byteLength(name) <= 128)
+    return;
+  throw new TypeError(`invalid name ${JSON.stringify(name)}: expected 1 to 128 bytes of printable text`);
 }
 
 /** @internal */

@@ -64,6 +64,19 @@ export class TaskFailed extends TaskdError {
   }
 }
 
+/** A workflow's signal did not arrive within its timeout. */
+export class SignalTimeout extends TaskdError {
+  override name = "SignalTimeout";
+  /** The name of the signal. */
+  readonly signal: string;
+
+  /** @internal */
+  constructor(signal: string) {
+    super(`the signal ${signal} did not arrive in time`);
+    this.signal = signal;
+  }
+}
+
 /** The task is unknown, or its result is no longer retained. */
 export class ResultExpired extends TaskdError {
   override name = "ResultExpired";

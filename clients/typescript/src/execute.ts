@@ -4,11 +4,23 @@ import { type Codec, encodeResult } from "./codec.js";
 import { type Context, currentAttempt, detached } from "./context.js";
 import { type Definition, isRetryable } from "./definition.js";
 import { describeError, Fail, messageOf, Retry, Snooze } from "./errors.js";
+import { Flow } from "./flow.js";
 import { clip, encode, type Json } from "./json.js";
 import { argumentsOf, failureOf, inputOf, parsePayload } from "./payload.js";
-import { CHECKPOINT_BYTES_MAX, type Outcome, type Payload, type Report, type Start } from "./protocol.js";
+import {
+  CHECKPOINT_BYTES_MAX,
+  type Decision,
+  type Outcome,
+  type Payload,
+  type Report,
+  type Start,
+} from "./protocol.js";
+import { Replay } from "./replay.js";
 import { captureError, hasSentry, withScope } from "./sentry.js";
 import { withTraceparent } from "./trace.js";
+
+/** The delay of a decision that needs newer code, which another worker may already have. */
+const OLD_VERSION_DELAY_MS = 1000;
 
 export type AroundHook = (context: Context, run: () => Promise<unknown>) => unknown;
 
@@ -28,8 +40,16 @@ export function execute(
   start: Start,
   controls: Controls,
 ): Promise<Outcome> {
+  const { kind, handler, retryOn, version } = definition;
+  const replay = version && start.workflow ? new Replay(kind, start.workflow, version) : undefined;
+  if (version && replay && replay.version > version) {
+    const message = `${kind} needs version ${replay.version}, but this worker has ${version}`;
+    return Promise.resolve({ outcome: "declined", retry_after_ms: OLD_VERSION_DELAY_MS, error: { message } });
+  }
   let payload: Payload, args: unknown[], checkpoint: Json | undefined;
   try {
+    if (version && !replay)
+      throw new Error(`${kind} is a workflow, but was submitted without the option workflow`);
     payload = parsePayload(start.payload, codec);
     args = definition.isCallback ? [failureOf(payload, start)] : argumentsOf(payload, start, codec);
     checkpoint = start.checkpoint ? (JSON.parse(start.checkpoint) as Json) : undefined;
@@ -39,17 +59,23 @@ export function execute(
     return Promise.resolve({ outcome: "failed", permanent: true, error: { message } });
   }
 
-  const { handler, retryOn } = definition;
   const { traceparent } = payload;
   let created: Context | undefined;
   const context = (): Context => (created ??= createContext(start, payload, codec, checkpoint, controls));
-  const call = (): unknown =>
-    hooks.length === 0 ? handler(...args) : callHooks(hooks, context(), () => handler(...args));
+  const invoke = replay
+    ? () =>
+        replay.decide(
+          () => handler(new Flow(replay, codec), ...args),
+          (result) => encodeResult(result, codec),
+        )
+    : () => handler(...args);
+  const call = hooks.length === 0 ? invoke : () => callHooks(hooks, context(), invoke);
 
   const run = async (): Promise<Outcome> => {
     let hasReturned = false;
     try {
       const result = await call();
+      if (replay) return { outcome: "succeeded", decision: result as Decision };
       hasReturned = true;
       return { outcome: "succeeded", result: encodeResult(result, codec) };
     } catch (error) {

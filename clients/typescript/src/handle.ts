@@ -1,7 +1,8 @@
 import type { Backend } from "./backend.js";
-import { type Codec, decodeResult } from "./codec.js";
+import { type Codec, decodeResult, encodeValue } from "./codec.js";
+import { checkStepName } from "./definition.js";
 import { RequestError, ResultExpired, TaskFailed } from "./errors.js";
-import type { TaskResult } from "./protocol.js";
+import { type TaskResult, VALUE_BYTES_MAX } from "./protocol.js";
 import { type Duration, milliseconds, startTimer } from "./time.js";
 
 /** Limits on a wait for results. Neither of them cancels the task. */
@@ -72,6 +73,19 @@ export class Handle<R = unknown> {
   async cancel(): Promise<void> {
     // In reverse order, a step that finishes in the meantime cannot release the next one.
     for (const id of [...(this.#created ?? [this.id])].reverse()) await this.#backend.cancel(id);
+  }
+
+  /**
+   * Sends a signal with a value of up to 4 KiB to a workflow or to a run of a job. A repetition has no effect.
+   * Rejects with `RequestError` if the value differs or the workflow has finished.
+   */
+  async signal(name: string, value?: unknown): Promise<void> {
+    checkStepName(name);
+    await this.#backend.signal(
+      this.id,
+      name,
+      encodeValue(value, `the signal ${name}`, VALUE_BYTES_MAX, this.#codec),
+    );
   }
 
   /**

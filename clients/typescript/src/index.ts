@@ -1,8 +1,18 @@
 export { App, type AppOptions, type ScheduleOptions } from "./app.js";
 export type { Codec } from "./codec.js";
 export { context, type Context, type Input, type Origin, type RunStep } from "./context.js";
-export type { DefinitionOptions, Failure } from "./definition.js";
-export { Fail, RequestError, ResultExpired, Retry, Snooze, TaskdError, TaskFailed } from "./errors.js";
+export type { DefinitionOptions, Failure, WorkflowOptions } from "./definition.js";
+export {
+  Fail,
+  RequestError,
+  ResultExpired,
+  Retry,
+  SignalTimeout,
+  Snooze,
+  TaskdError,
+  TaskFailed,
+} from "./errors.js";
+export type { Flow, Pending } from "./flow.js";
 export type { Handle, Status, WaitOptions } from "./handle.js";
 export type { Job } from "./job.js";
 export type { Json } from "./json.js";

@@ -5,6 +5,8 @@ import type { Json } from "./json.js";
 export const PAYLOAD_BYTES_MAX = 256 * 1024;
 export const RESULT_BYTES_MAX = 256 * 1024;
 export const CHECKPOINT_BYTES_MAX = 4096;
+/** The limit for a signal and for a value of a workflow. */
+export const VALUE_BYTES_MAX = 4096;
 export const LOG_BYTES_MAX = 4096;
 export const SLOTS_MAX = 4096;
 
@@ -44,6 +46,48 @@ export interface Start {
   failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
   step?: { run: string; job: string; step: string; index?: number };
+  /** Set for a decision of a workflow. */
+  workflow?: History;
+}
+
+export interface History {
+  run: string;
+  version?: number;
+  values?: Record<string, string>;
+  cleanups?: string[];
+  /** The finished steps come first, in the order in which they finished. */
+  steps?: StepRecord[];
+}
+
+export interface StepRecord extends Omit<TaskResult, "state"> {
+  name: string;
+  /** The kind of the task, `sleep` or `signal`. */
+  kind: string;
+  state?: string;
+}
+
+export interface NewStep {
+  name: string;
+  task?: TaskDocument;
+  sleep_ms?: number;
+  signal?: true;
+  timeout_ms?: number;
+}
+
+export interface Cleanup {
+  name: string;
+  task: TaskDocument;
+  on: "always" | "failure";
+}
+
+/** What a replay adds to a workflow. It has either `wait` or `outcome`. */
+export interface Decision {
+  version: number;
+  values: Record<string, string>;
+  cleanups: Cleanup[];
+  steps: NewStep[];
+  wait?: { any: string[] } | { all: string[] };
+  outcome?: { result: string } | { error: RemoteError; step?: string };
 }
 
 export interface Report {
@@ -58,6 +102,7 @@ export interface Outcome {
   outcome: "succeeded" | "failed" | "declined" | StopReason;
   result?: string;
   error?: RemoteError;
+  decision?: Decision;
   permanent?: boolean;
   retry_after_ms?: number;
   snoozed?: boolean;
@@ -101,6 +146,8 @@ export interface TaskDocument {
   debounce?: string;
   at?: string;
   on_failure_kind?: string;
+  workflow?: true;
+  run_timeout?: string;
 }
 
 export interface Submission extends TaskDocument {

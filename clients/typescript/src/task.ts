@@ -1,6 +1,6 @@
 import type { Client } from "./backend.js";
 import { encodeArguments } from "./codec.js";
-import type { Definition, Failure, Handler } from "./definition.js";
+import { ATTEMPT_OPTIONS, type Definition, type Failure, type Handler } from "./definition.js";
 import type { Handle } from "./handle.js";
 import { compileOptions, type TaskOptions } from "./options.js";
 import { Group, Step } from "./steps.js";
@@ -34,7 +34,10 @@ export function createTask<A extends unknown[], R>(
   options: TaskOptions<A>,
   register: (definition: Definition) => void,
 ): Task<A, R> {
-  const { kind, handler, queue } = definition;
+  const { kind, handler, queue, version } = definition;
+  const rejected = version && ATTEMPT_OPTIONS.find((name) => options[name] !== undefined);
+  if (rejected)
+    throw new TypeError(`the workflow ${kind} cannot have the option ${rejected}: set it on a step`);
   const { traceparent, fieldsOf } = compileOptions(kind, options);
 
   function step(given: readonly unknown[], piped = false): Step<R> {
@@ -44,10 +47,17 @@ export function createTask<A extends unknown[], R>(
     const args = given.slice(0, given.findLastIndex((value) => value !== undefined) + 1);
     const text = encodeArguments(args, `${kind}: args`, client.codec);
     const fields = fieldsOf((piped ? [unknownArgument(kind), ...args] : args) as A);
+    if (version) fields.workflow = true;
     return new Step([{ client, definition, fields, args: text, traceparent, piped }]);
   }
 
-  return Object.assign((...args: A) => handler(...args) as R | Promise<R>, {
+  function call(...args: A): R | Promise<R> {
+    if (version)
+      throw new TypeError(`the workflow ${kind} cannot be called: submit it; in tests, use app.testing()`);
+    return handler(...args) as R | Promise<R>;
+  }
+
+  return Object.assign(call, {
     kind,
     submit: async (...args: A) => step(args).submit(),
     submitMany: async (lists: Iterable<Readonly<A>>) =>

@@ -5,14 +5,18 @@ import { randomUUID } from "node:crypto";
 import { type Backend, checkMembers, unknownTask } from "./backend.js";
 import type { Codec } from "./codec.js";
 import { currentAttempt } from "./context.js";
-import { type RequestError, ResultExpired } from "./errors.js";
+import { RequestError, ResultExpired } from "./errors.js";
 import type { Status } from "./handle.js";
 import { parsePayload } from "./payload.js";
-import type { RemoteError, Report, Start, Submission, TaskResult } from "./protocol.js";
+import type { History, RemoteError, Report, Start, Submission, TaskResult } from "./protocol.js";
 import type { Runtime } from "./runtime.js";
+import { type Final, Run } from "./testing-workflow.js";
+import { type Duration, milliseconds } from "./time.js";
 
 /** Bounds the wait for the result of a task that keeps snoozing. */
 const SNOOZES_MAX = 100;
+/** Bounds the wait for a result while other workflows keep sleeping. */
+const TIMERS_MAX = 100_000;
 
 /** A task that was submitted in test mode. */
 export interface SubmittedTask {
@@ -26,10 +30,13 @@ export interface SubmittedTask {
 
 /** The test mode of an app. */
 export interface Testing {
-  /** The tasks in submission order. */
+  /** The tasks, workflows and steps in submission order. */
   readonly submitted: SubmittedTask[];
-  /** Runs all waiting tasks, including those that they submit. A task that snoozes waits for the next call. */
-  run(): Promise<void>;
+  /**
+   * Runs all waiting tasks, including those that they submit. A task that snoozes waits for the next call.
+   * `advance` is the time that passes for the sleeps and timeouts of workflows.
+   */
+  run(options?: { advance?: Duration }): Promise<void>;
   /** Leaves test mode immediately, and runs the shutdown hooks if the startup hooks have run. Waiting tasks are not run. */
   close(): Promise<void>;
 }
@@ -44,10 +51,14 @@ interface Entry {
   checkpoint?: string;
   /** Set while an attempt is running. */
   running?: AbortController;
-  outcome?: TaskResult;
+  outcome?: TaskResult & Final;
+  /** Set for a workflow. */
+  run?: Run;
+  /** Set for a decision. */
+  history?: History | undefined;
   /** The error that dependents inherit, if this task or one of its dependencies failed. */
   cause?: RemoteError | undefined;
-  listeners: Set<(outcome: TaskResult) => void>;
+  listeners: Set<(outcome: TaskResult & Final) => void>;
 }
 
 /** @internal */
@@ -61,6 +72,10 @@ export class TestBackend implements Backend, Testing {
   /** The waiting tasks that are skipped until the next call of `run`. */
   readonly #snoozed = new Set<Entry>();
   readonly #byKey = new Map<string, Entry>();
+  /** The simulated time of workflows. */
+  #nowMs = 0;
+  /** The earliest timer is the last. */
+  readonly #timers: { dueMs: number; callback(): void }[] = [];
   #startUp: Promise<void> | undefined;
   /** True while the startup hooks run. Tasks that they submit must wait for them. */
   #isStartingUp = false;
@@ -74,7 +89,8 @@ export class TestBackend implements Backend, Testing {
   }
 
   get submitted(): SubmittedTask[] {
-    return Array.from(this.#entries.values(), (entry) => {
+    const entries = [...this.#entries.values()].filter(({ history }) => !history);
+    return entries.map((entry) => {
       const { id, kind, payload } = entry.task;
       return {
         id,
@@ -86,9 +102,26 @@ export class TestBackend implements Backend, Testing {
     });
   }
 
-  run(): Promise<void> {
+  async run({ advance = 0 }: { advance?: Duration } = {}): Promise<void> {
+    const untilMs = this.#nowMs + milliseconds(advance, "advance");
     this.#snoozed.clear();
-    return this.#runDue();
+    do await this.#runDue();
+    while (this.#fireTimer(untilMs));
+    this.#nowMs = Math.max(this.#nowMs, untilMs);
+  }
+
+  /** Advances the clock to the next timer. Returns false if there is none until `untilMs`. */
+  #fireTimer(untilMs: number): boolean {
+    const timer = this.#timers.at(-1);
+    if (!timer || timer.dueMs > untilMs) return false;
+    this.#timers.pop();
+    this.#nowMs = timer.dueMs;
+    timer.callback();
+    return true;
+  }
+
+  async #runIfEager(): Promise<void> {
+    if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.#runDue();
   }
 
   #runDue(): Promise<void> {
@@ -118,7 +151,7 @@ export class TestBackend implements Backend, Testing {
       stored.set(task.id, entry);
       ids.push(entry.task.id);
     }
-    if (this.#eager && !this.#isInHandler() && !this.#isStartingUp) await this.#runDue();
+    await this.#runIfEager();
     return ids;
   }
 
@@ -158,16 +191,44 @@ export class TestBackend implements Backend, Testing {
 
   async cancel(id: string): Promise<void> {
     const entry = this.#entries.get(id);
-    if (entry?.running) entry.running.abort();
-    else if (entry && !entry.outcome) this.#finish(entry, { state: "cancelled" });
+    if (entry) this.#cancel(entry);
+    // The cleanups of a workflow.
+    if (entry?.run) await this.#runIfEager();
+  }
+
+  async signal(id: string, name: string, value: string): Promise<void> {
+    const entry = this.#entries.get(id);
+    if (!entry) throw new ResultExpired(id);
+    if (!entry.run) throw new RequestError(`task ${id} is not a workflow`, 400);
+    entry.run.signal(name, value);
+    await this.#runIfEager();
+  }
+
+  #cancel(entry: Entry): void {
+    if (entry.running) entry.running.abort();
+    else if (entry.run) entry.run.stop({ state: "cancelled" });
+    else if (!entry.outcome) this.#finish(entry, { state: "cancelled" });
   }
 
   async #runUntilFinished(entry: Entry): Promise<void> {
-    for (let round = 0; round < SNOOZES_MAX; round++) {
+    for (let snoozes = 0, timers = 0; timers < TIMERS_MAX;) {
       await this.run();
-      if (entry.outcome || entry.running || this.#snoozed.size === 0) return;
+      // Time must not pass while the timer of a concurrent wait has work left.
+      for (let last; last !== this.#lastRun && !this.#isInHandler() && !entry.outcome;)
+        await (last = this.#lastRun);
+      if (entry.outcome || entry.running) return;
+      if (this.#snoozed.size > 0) {
+        if (++snoozes < SNOOZES_MAX) continue;
+        throw new Error(`${entry.task.kind} has not finished after ${SNOOZES_MAX} snoozes`);
+      }
+      if (!this.#fireTimer(Infinity)) break;
+      timers++;
     }
-    throw new Error(`${entry.task.kind} has not finished after ${SNOOZES_MAX} snoozes`);
+    // Without a workflow of its own, the task depends on one.
+    const runs = (entry.run?.isStarted ? [entry] : [...this.#entries.values()]).flatMap(({ run, outcome }) =>
+      run?.isStarted && !outcome ? run.describe() : [],
+    );
+    if (runs.length > 0) throw new Error(runs.join("\n"));
   }
 
   #isInHandler(): boolean {
@@ -182,6 +243,7 @@ export class TestBackend implements Backend, Testing {
     let entry = unique === undefined ? undefined : [...this.#waiting].find(isTwin);
     if (!entry) {
       entry = { task, after, attempts: 0, failures: 0, progress: {}, listeners: new Set() };
+      if (task.workflow) entry.run = this.#createRun(entry);
       this.#entries.set(task.id, entry);
       this.#waiting.add(entry);
     } else if (task.debounce) {
@@ -189,6 +251,26 @@ export class TestBackend implements Backend, Testing {
     }
     if (key !== undefined) this.#byKey.set(key, entry);
     return entry;
+  }
+
+  #createRun(workflow: Entry): Run {
+    return new Run(workflow.task, {
+      submit: (task, history, onFinished) => {
+        const entry = this.#store(task, history ? workflow.after : []);
+        entry.history = history;
+        entry.listeners.add(onFinished);
+        return () => this.#cancel(entry);
+      },
+      setTimer: (delayMs, callback) => {
+        const dueMs = this.#nowMs + delayMs;
+        const position = this.#timers.findLastIndex((timer) => timer.dueMs > dueMs) + 1;
+        this.#timers.splice(position, 0, { dueMs, callback });
+      },
+      conclude: (final) =>
+        ["succeeded", "cancelled"].includes(final.state)
+          ? this.#finish(workflow, final)
+          : this.#fail(workflow, final),
+    });
   }
 
   async #drain(): Promise<void> {
@@ -202,7 +284,11 @@ export class TestBackend implements Backend, Testing {
       if (unmet) {
         entry.cause = unmet.cause;
         const error = unmet.cause ?? { message: `dependency ${unmet.task.id} did not succeed` };
-        this.#finish(entry, { state: "cancelled", error });
+        if (entry.run) entry.run.stop({ state: "cancelled", error });
+        else this.#finish(entry, { state: "cancelled", error });
+      } else if (entry.run) {
+        this.#waiting.delete(entry);
+        entry.run.start();
       } else {
         await this.#attempt(entry);
       }
@@ -219,7 +305,7 @@ export class TestBackend implements Backend, Testing {
   }
 
   async #attempt(entry: Entry): Promise<void> {
-    const { id, kind, payload, retries = 0, on_failure_kind: callback } = entry.task;
+    const { id, kind, payload, retries = 0 } = entry.task;
     const number = ++entry.attempts;
     const { signal } = (entry.running = new AbortController());
     this.#waiting.delete(entry);
@@ -231,44 +317,49 @@ export class TestBackend implements Backend, Testing {
       retries_left: retries - entry.failures,
       failure: entry.failure,
       checkpoint: entry.checkpoint,
+      workflow: entry.history,
       inputs: entry.after.flatMap(({ outcome }) => outcome ?? []),
     };
     const report = (report: Report): void => {
       if (report.checkpoint === undefined) entry.progress = report;
       else entry.checkpoint = report.checkpoint;
     };
-    const { outcome, result, error, permanent, snoozed } = await this.#runtime.execute(start, {
+    const { outcome, result, decision, error, permanent, snoozed } = await this.#runtime.execute(start, {
       signal,
       report,
     });
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
-    else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result });
+    else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result, decision });
     else if (snoozed) {
       this.#waiting.add(entry);
       this.#snoozed.add(entry);
     } else if (!permanent && entry.failures++ < retries) this.#waiting.add(entry);
-    else {
-      entry.cause = { ...error, message: `dependency ${id} failed: ${error?.message}` };
-      const state = permanent || retries === 0 ? "failed" : "dead";
-      if (callback) {
-        const task = { id: randomUUID().replaceAll("-", ""), kind: callback, worker: true, payload } as const;
-        this.#store(task, []).failure = { id, state, error };
-      }
-      this.#finish(entry, { state, error });
-    }
+    else this.#fail(entry, { state: permanent || retries === 0 ? "failed" : "dead", error, permanent });
   }
 
-  #finish(entry: Entry, outcome: Omit<TaskResult, "id">): void {
-    entry.outcome = { id: entry.task.id, ...outcome };
+  #fail(entry: Entry, final: Final): void {
+    const { id, payload, on_failure_kind: callback } = entry.task;
+    const { state, error } = final;
+    entry.cause = { ...error, message: `dependency ${id} failed: ${error?.message}` };
+    if (callback) {
+      const task = { id: randomUUID().replaceAll("-", ""), kind: callback, worker: true, payload } as const;
+      this.#store(task, []).failure = { id, state, error };
+    }
+    this.#finish(entry, final);
+  }
+
+  #finish(entry: Entry, outcome: Final): void {
+    entry.outcome = { ...outcome, id: entry.task.id };
     this.#waiting.delete(entry);
     for (const listener of entry.listeners) listener(entry.outcome);
   }
 }
 
-function stateOf({ outcome, running, after }: Entry): string {
+function stateOf({ outcome, running, run, after }: Entry): string {
   if (outcome) return outcome.state;
+  if (run?.isStarted) return "running";
   if (running) return running.signal.aborted ? "cancelling" : "running";
   return after.every((other) => other.outcome) ? "queued" : "blocked";
 }

@@ -2,7 +2,18 @@
 
 from ._app import App
 from ._context import Context, Input, Origin, RunStep, context
-from ._errors import Fail, Interrupted, RequestError, ResultExpired, Retry, Snooze, TaskdError, TaskFailed
+from ._errors import (
+    Fail,
+    Interrupted,
+    RequestError,
+    ResultExpired,
+    Retry,
+    SignalTimeout,
+    Snooze,
+    TaskdError,
+    TaskFailed,
+)
+from ._flow import Flow, Pending
 from ._graph import Group, Step, chain, group
 from ._handle import Handle, Status
 from ._handler import Failure
@@ -17,16 +28,19 @@ __all__ = [
     "Context",
     "Fail",
     "Failure",
+    "Flow",
     "Group",
     "Handle",
     "Input",
     "Interrupted",
     "Job",
     "Origin",
+    "Pending",
     "RequestError",
     "ResultExpired",
     "Retry",
     "RunStep",
+    "SignalTimeout",
     "Snooze",
     "Status",
     "Step",

@@ -7,13 +7,14 @@ import os
 import re
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypeVar, overload
 
 from . import _json, _kinds, _typed
 from ._client import Client
 from ._context import Context
 from ._duration import Duration, seconds
 from ._endpoints import Settings
+from ._flow import Flow
 from ._graph import Step
 from ._handle import Handle, deadline_after, wait_for_all
 from ._handler import Handler, RetryOn, RetryPolicy
@@ -24,6 +25,7 @@ from ._submit import Call
 from ._task import Task
 from ._testing import TestMode
 from ._transport import Transport
+from ._workflow import Workflow
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -46,6 +48,10 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+
+class _WorkflowDecorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
 
 
 class App:
@@ -122,21 +128,50 @@ class App:
         Workers select tasks by `queue`. `retry_on` restricts retries to these exceptions. `injected` names
         the parameters that a decorator supplies.
         """
-        if not (isinstance(queue, str) and KIND.fullmatch(queue)):
-            raise ValueError(f"invalid queue {queue!r:.80}: expected letters, digits, '.', '_' or '-'")
+        _check_queue(queue)
 
         def define(function: Callable[..., Any]) -> Task[..., Any]:
-            if not callable(function):
-                raise TypeError(
-                    f"@app.task expects a function or keyword arguments, but got {function!r:.80}"
-                )
-            short_name = name or str(getattr(function, "__name__", "?"))
-            kind = f"{self.name}.{short_name}"
-            if self._qualified_names and not name:
-                kind = _kinds.qualified(self.name, function.__module__, short_name)
+            kind = self._kind("task", function, name)
             task: Task[..., Any] = Task(self, kind, function, options, queue, RetryPolicy(retry_on), injected)
             self._register(task)
             return task
+
+        return define if function is None else define(function)
+
+    @overload
+    def workflow(self, function: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
+    @overload
+    def workflow(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        version: int = 1,
+        **options: Unpack[Options],
+    ) -> _WorkflowDecorator: ...
+    def workflow(
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        version: int = 1,
+        **options: Any,
+    ) -> Any:
+        """Defines a workflow of kind `APP.NAME`. Its function takes a `Flow` before its arguments.
+
+        The function is replayed after each wait, so it must be deterministic and leave all effects to its
+        steps. `timeout` limits the whole workflow. Increase `version` when you change the steps.
+        """
+        _check_queue(queue)
+
+        def define(function: Callable[..., Any]) -> Workflow:
+            kind = self._kind("workflow", function, name)
+            workflow = Workflow(self, kind, function, options, queue, version)
+            self._register(workflow)
+            return workflow
 
         return define if function is None else define(function)
 
@@ -226,6 +261,16 @@ class App:
         """The request body of each schedule."""
         return {name: body() for name, body in self._scheduled.items()}
 
+    def _kind(self, decorator: str, function: object, name: str | None) -> str:
+        if not callable(function):
+            raise TypeError(
+                f"@app.{decorator} expects a function or keyword arguments, but got {function!r:.80}"
+            )
+        short_name = name or str(getattr(function, "__name__", "?"))
+        if self._qualified_names and not name:
+            return _kinds.qualified(self.name, function.__module__, short_name)
+        return f"{self.name}.{short_name}"
+
     def _register(self, handler: Handler) -> None:
         kind, function = handler._spec.kind, handler._function
         hint = "set another name with @app.task(name=...)"
@@ -252,6 +297,11 @@ class App:
             names = ", ".join(sorted(known))
             raise ValueError(f"the app {self.name} has no queue {min(unknown)!r}: its queues are {names}")
         return sorted(kind for kind, task in self._tasks.items() if task._queue in selected)
+
+
+def _check_queue(queue: object) -> None:
+    if not (isinstance(queue, str) and KIND.fullmatch(queue)):
+        raise ValueError(f"invalid queue {queue!r:.80}: expected letters, digits, '.', '_' or '-'")
 
 
 def _origin(function: object) -> tuple[object, object]:

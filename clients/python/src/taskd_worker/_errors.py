@@ -113,6 +113,20 @@ class TaskFailed(TaskdError):
         return f"{summary}\n\nOn the worker:\n{self.traceback.rstrip()}" if self.traceback else summary
 
 
+class SignalTimeout(TaskdError):
+    """A workflow's signal did not arrive within its timeout."""
+
+    __module__ = "taskd_worker"
+
+    def __init__(self, signal: str) -> None:
+        super().__init__(signal)
+        self.signal = signal
+        """The name of the signal."""
+
+    def __str__(self) -> str:
+        return f"the signal {self.signal} did not arrive in time"
+
+
 def failure_of(outcome: Mapping[str, Any]) -> TaskFailed:
     """Converts the outcome of a task that did not succeed."""
     error = outcome.get("error") or {}

@@ -51,7 +51,7 @@ def run(app: App, context: Context) -> End:
             if attempt.cleans_connections:
                 hooks.enter_context(_django_db.in_shared_thread())
             value = asyncio.run(value)
-        attempt.succeed(invocation.encode_result(value))
+        attempt.succeed(invocation, value)
     return attempt.end
 
 
@@ -63,7 +63,7 @@ async def arun(app: App, context: Context) -> End:
         if attempt.cleans_connections:
             hooks.enter_context(_django_db.in_shared_thread())
         attempt.enter_hooks(hooks)
-        attempt.succeed(invocation.encode_result(await invocation.call()))
+        attempt.succeed(invocation, await invocation.call())
     return attempt.end
 
 
@@ -123,10 +123,11 @@ class _Attempt:
         for hook in self._app._task_hooks:
             stack.enter_context(hook(context))
 
-    def succeed(self, result: str | None) -> None:
+    def succeed(self, invocation: Invocation, value: object) -> None:
+        result = invocation.encode_result(value)
         logger().debug("%s %s.%d returned", self._name, self._context.id, self._context.attempt)
         if result is not None:
-            self.end["result"] = result
+            self.end[invocation.output] = result
 
     def _decline(self, error: Declined) -> None:
         if self._is_test:
@@ -141,12 +142,10 @@ class _Attempt:
         }
 
     def _fail(self, error: BaseException) -> None:
-        frames = error.__traceback__
-        while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
-            frames = frames.tb_next
+        frames = application_frames(error)
         is_stopped = self._context.cancelled or isinstance(error, Interrupted)
         permanent = not is_stopped and self._retry.is_permanent(error)
-        self.end = {"outcome": "failed", "error": _details(error, frames), "permanent": permanent}
+        self.end = {"outcome": "failed", "error": describe_error(error), "permanent": permanent}
         if isinstance(error, Retry | Snooze) and error._after is not None:
             self.end["retry_after_ms"] = round(error._after * 1000)
         if isinstance(error, Snooze) and not is_stopped:
@@ -175,7 +174,16 @@ class _Attempt:
             log.log(level, "%s %s (retries left: %d)", attempt, outcome, retries, exc_info=cause)
 
 
-def _details(error: BaseException, frames: TracebackType | None) -> dict[str, str]:
+def application_frames(error: BaseException) -> TracebackType | None:
+    """Returns the traceback without the SDK's frames at its start."""
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_globals.get("__package__") == __package__:
+        frames = frames.tb_next
+    return frames
+
+
+def describe_error(error: BaseException) -> dict[str, str]:
+    frames = application_frames(error)
     try:
         message = str(error)
     except Exception:  # noqa: BLE001 - the application defines __str__

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
+from urllib.parse import quote
 
-from . import _results, _waiting
+from . import _json, _results, _waiting
 from ._duration import Duration, seconds
 from ._errors import RequestError, ResultExpired, TaskdError, failure_of
 from ._transport import Operation, Request, Transport
@@ -17,6 +19,12 @@ R_co = TypeVar("R_co", covariant=True)
 
 # A shorter timeout could expire during the request for a task that has already finished.
 _SHARED_WAIT_SECONDS_MIN = 1.0
+
+# The cluster's limits.
+_STEP_NAME_BYTES_MAX = 128
+_SIGNAL_BYTES_MAX = 4096
+
+_CONTROL_OR_SURROGATE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 @dataclass(frozen=True)
@@ -94,6 +102,27 @@ class Handle(Generic[R_co]):
         """The async variant of `cancel`."""
         await self._transport.arun(self._cancel())
 
+    def signal(self, name: str, value: object = None) -> None:
+        """Sends a signal with a JSON value of up to 4 KiB to a workflow or to a run of a job.
+
+        A repetition has no effect. Raises `RequestError` if the value differs or the workflow has finished.
+        """
+        self._transport.run(self._signal(name, value))
+
+    async def asignal(self, name: str, value: object = None) -> None:
+        """The async variant of `signal`."""
+        await self._transport.arun(self._signal(name, value))
+
+    def _signal(self, name: str, value: object) -> Operation[None]:
+        check_step_name(name)
+        body = f'{{"value":{_json.encode(value, f"the signal {name!r}", _SIGNAL_BYTES_MAX)}}}'
+        try:
+            yield Request("PUT", f"/v1/tasks/{self.id}/signals/{quote(name, safe='')}", body.encode())
+        except RequestError as error:
+            if error.status == 404:
+                raise ResultExpired(self.id) from error
+            raise
+
     def _status(self) -> Operation[Status]:
         try:
             task = yield Request("GET", f"/v1/tasks/{self.id}")
@@ -141,6 +170,12 @@ class Handle(Generic[R_co]):
         except TypeError as error:
             raise TaskdError(f"task {self.id} succeeded, but {error}") from None
         return value
+
+
+def check_step_name(name: object) -> None:
+    is_text = isinstance(name, str) and not _CONTROL_OR_SURROGATE.search(name)
+    if not (is_text and 0 < len(str(name).encode()) <= _STEP_NAME_BYTES_MAX):
+        raise ValueError(f"invalid name {name!r:.140}: expected 1 to 128 bytes of printable text")
 
 
 def deadline_after(timeout: Duration | None) -> float | None:

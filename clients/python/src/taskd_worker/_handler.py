@@ -49,8 +49,10 @@ class Invocation(NamedTuple):
     name: str
     """The name in logs and error reports."""
     call: Callable[[], Any]
-    encode_result: Callable[[Any], str | None] = lambda _: None
+    encode_result: Callable[[Any], object] = lambda _: None
     retry: RetryPolicy = RETRY_ALL
+    output: str = "result"
+    """The field of the end that receives the encoded result."""
 
 
 class Handler(ABC):

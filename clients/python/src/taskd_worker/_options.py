@@ -55,6 +55,14 @@ _DURATIONS = {
     "debounce_max",
 }
 _TEMPLATES = {"key", "rate_key", "fair", "unique", "lock", "limit"}
+_ATTEMPT_OPTIONS = {
+    "retries",
+    "retry_backoff",
+    "retry_backoff_max",
+    "progress_timeout",
+    "stop_grace",
+    "on_lost",
+}
 _RATE = re.compile(r"[1-9]\d*/\S.*", re.ASCII)
 
 
@@ -111,6 +119,8 @@ class Spec:
         }
         if "debounce" in values and "unique" not in values:
             raise ValueError(f"{kind}: debounce requires unique")
+        if "workflow" in values and (rejected := _ATTEMPT_OPTIONS.intersection(values)):
+            raise TypeError(f"the workflow {kind} cannot have the option {min(rejected)}: set it on a step")
         self._constant = None if self.placeholders else self._encode({})
 
     def updated(self, options: Mapping[str, Any], parameters: Collection[str] | None = None) -> Spec:

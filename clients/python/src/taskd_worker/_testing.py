@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -12,9 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ContextDecorator
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import unquote
 
 from . import _execution
 from ._context import Context, current
+from ._duration import Duration, milliseconds
 from ._errors import RequestError
 from ._testing_queue import UNFINISHED, Queue, Submitted
 from ._transport import Request, Transport
@@ -26,6 +29,9 @@ T = TypeVar("T")
 
 # The interval at which a wait checks for a task that another thread or coroutine is running.
 _POLL_SECONDS = 0.005
+
+# Ends a wait for a result while other workflows keep sleeping.
+_TIMERS_MAX = 100_000
 
 
 class Testing:
@@ -39,16 +45,22 @@ class Testing:
 
     @property
     def submitted(self) -> Sequence[Submitted]:
-        """The tasks in submission order."""
-        return [record.snapshot() for record in list(self._transport.queue.records.values())]
+        """The tasks, workflows and steps in submission order."""
+        records = list(self._transport.queue.records.values())
+        return [record.snapshot() for record in records if "history" not in record.spec]
 
-    def run(self) -> None:
-        """Runs all waiting and snoozed tasks, and the tasks that they submit."""
-        self._transport.drain()
+    def run(self, *, advance: Duration = 0) -> None:
+        """Runs all waiting and snoozed tasks, and the tasks that they submit.
 
-    async def arun(self) -> None:
+        `advance` is the time that passes for the sleeps and timeouts of workflows.
+        """
+        for _ in self._transport.advance(milliseconds(advance, "advance")):
+            self._transport.drain()
+
+    async def arun(self, *, advance: Duration = 0) -> None:
         """The async variant of `run`. Async handlers run on the caller's event loop."""
-        await self._transport.adrain()
+        for _ in self._transport.advance(milliseconds(advance, "advance")):
+            await self._transport.adrain()
 
 
 class TestMode(ContextDecorator):
@@ -111,7 +123,7 @@ class _LocalTransport(Transport):
             self._threads.shutdown()
 
     def request(self, request: Request) -> dict[str, Any]:
-        if request.path == "/v1/tasks/wait":
+        for _ in self._rounds(request):
             self.drain()
         response = self._respond(request)
         if self._runs_tasks(request):
@@ -121,7 +133,7 @@ class _LocalTransport(Transport):
         return response
 
     async def arequest(self, request: Request) -> dict[str, Any]:
-        if request.path == "/v1/tasks/wait":
+        for _ in self._rounds(request):
             await self.adrain()
         response = self._respond(request)
         if self._runs_tasks(request):
@@ -148,6 +160,34 @@ class _LocalTransport(Transport):
             else:
                 self._finish(context, copy_context().run(_execution.run, self._app, context))
 
+    def advance(self, duration_ms: int) -> Iterator[None]:
+        """Advances the clock. The caller drains the queue at the start and after each timer."""
+        until_ms, has_fired = self.queue.now_ms + duration_ms, True
+        while has_fired:
+            yield
+            with self._lock:
+                has_fired = self.queue.fire_timer(until_ms)
+        self.queue.now_ms = max(self.queue.now_ms, until_ms)
+
+    def _rounds(self, request: Request) -> Iterator[None]:
+        """Like `advance`, but for as long as a wait for results needs it."""
+        if request.path != "/v1/tasks/wait":
+            return
+        queue = self.queue
+        awaited = [queue.records.get(id) for id in json.loads(request.body)["ids"]]
+        for _ in range(_TIMERS_MAX):
+            yield
+            with self._lock:
+                unfinished = [record for record in awaited if record and not record.is_finished]
+                if len(unfinished) < len(awaited) or not (request.wait and queue.is_idle):
+                    return
+                if not queue.fire_timer(math.inf):
+                    break
+        # Without a workflow of its own, the task depends on one.
+        for records in (unfinished, list(queue.records.values())):
+            if runs := [str(record.run) for record in records if record.run and record.state == "running"]:
+                raise RuntimeError("\n".join(runs))
+
     def _startup(self) -> Iterator[Awaitable[object]]:
         while self._startup_hooks:
             if inspect.isawaitable(result := self._startup_hooks.pop(0)()):
@@ -156,8 +196,11 @@ class _LocalTransport(Transport):
 
     def _runs_tasks(self, request: Request) -> bool:
         # Tasks that a handler submits run after the handler has returned.
-        is_submission = request.method == "PUT" or request.path == "/v1/tasks"
-        return is_submission and self._eager and current.get() is None
+        creates_work = request.method == "PUT" or request.path == "/v1/tasks"
+        if not creates_work and request.path.endswith("/cancel"):
+            # The cleanups of a workflow.
+            creates_work = self.queue.records[request.path.split("/")[3]].run is not None
+        return creates_work and self._eager and current.get() is None
 
     def _attempts(self, wake: bool) -> Iterator[Context]:
         if wake:
@@ -199,12 +242,16 @@ class _LocalTransport(Transport):
                 known = [records[id] for id in body["ids"] if id in records]
                 finished = [record.outcome() for record in known if record.state not in UNFINISHED]
                 return {"tasks": finished, "unknown": [id for id in body["ids"] if id not in records]}
-            if request.method == "PUT":
+            if request.method == "PUT" and len(path) == 1:
                 return self.queue.submit(path[0], body)
             if (record := records.get(path[0])) is None:
                 raise RequestError(f"task {path[0]} does not exist", 404)
             if path[1:] == ["cancel"]:
                 self.queue.cancel(record)
+            elif path[1:2] == ["signals"]:
+                if record.run is None:
+                    raise RequestError(f"task {record.id} is not a workflow", 400)
+                record.run.signal(unquote(path[2]), body["value"])
             return record.view()
 
 

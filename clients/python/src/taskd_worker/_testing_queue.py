@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import heapq
+import itertools
 import json
 import os
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from . import _execution
 from ._context import Context
+from ._testing_workflow import Run
 
 UNFINISHED = ("blocked", "queued", "scheduled", "running")
 
@@ -34,7 +37,7 @@ class Submitted:
     headers: dict[str, Any]
 
 
-class _Record:
+class Record:
     def __init__(self, id: str, spec: dict[str, Any], position: int) -> None:
         self.id = id
         self.spec = spec
@@ -44,12 +47,19 @@ class _Record:
         self.attempts = 0
         self.snoozes = 0
         self.blockers = 0
-        self.dependents: list[_Record] = []
+        self.dependents: list[Record] = []
         self.reported: dict[str, Any] = {}
         self.end: _execution.End = {}
         self.context: Context | None = None
         # The error that dependents inherit, if this task or one of its dependencies failed.
         self.cause: dict[str, str] | None = None
+        self.run: Run | None = None
+        # Informs the workflow that the task belongs to.
+        self.on_finished: Callable[[], None] = lambda: None
+
+    @property
+    def is_finished(self) -> bool:
+        return self.state not in UNFINISHED
 
     def outcome(self) -> dict[str, Any]:
         return {**self.end, "id": self.id, "state": self.state}
@@ -76,11 +86,32 @@ class Queue:
     """Task states and the order of execution. The caller serializes access."""
 
     def __init__(self) -> None:
-        self.records: dict[str, _Record] = {}
+        self.records: dict[str, Record] = {}
         self._ready: list[tuple[int, int, str]] = []
-        self._snoozed: list[_Record] = []
-        self._by_key: dict[str, _Record] = {}
-        self._by_unique: dict[tuple[str, str], _Record] = {}
+        self._snoozed: list[Record] = []
+        self._by_key: dict[str, Record] = {}
+        self._by_unique: dict[tuple[str, str], Record] = {}
+        self.now_ms = 0
+        """The simulated time of workflows."""
+        self._timers: list[tuple[int, int, Callable[[], None]]] = []
+        self._timer_numbers = itertools.count()
+        self._running = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """True if only a timer or a request can change the state of a task."""
+        return not (self._ready or self._snoozed or self._running)
+
+    def set_timer(self, delay_ms: int, callback: Callable[[], None]) -> None:
+        heapq.heappush(self._timers, (self.now_ms + delay_ms, next(self._timer_numbers), callback))
+
+    def fire_timer(self, until_ms: float) -> bool:
+        """Advances the clock to the next timer. Returns false if there is none until `until_ms`."""
+        if not self._timers or self._timers[0][0] > until_ms:
+            return False
+        self.now_ms, _, callback = heapq.heappop(self._timers)
+        callback()
+        return True
 
     def submit(self, id: str, spec: dict[str, Any]) -> dict[str, Any]:
         if existing := self._by_key.get(spec.get("idempotency_key", "")):
@@ -90,7 +121,9 @@ class Queue:
             if "debounce" in spec:
                 waiting.spec["payload"] = spec["payload"]
             return {"id": waiting.id}
-        record = self.records[id] = _Record(id, spec, len(self.records))
+        record = self.records[id] = Record(id, spec, len(self.records))
+        if spec.get("workflow"):
+            record.run = Run(self, record)
         if "idempotency_key" in spec:
             self._by_key[spec["idempotency_key"]] = record
         if "unique" in spec and "after" not in spec:
@@ -104,19 +137,22 @@ class Queue:
         self._enqueue(record)
         return {"id": id}
 
-    def cancel(self, record: _Record, dependency: _Record | None = None) -> None:
+    def cancel(self, record: Record, dependency: Record | None = None) -> None:
         """Cancels a task and its dependents, on request or because `dependency` did not succeed."""
         pending = [(record, dependency)]
         while pending:
             record, dependency = pending.pop()
             if record.context:
                 record.context._cancelled = True
+            elif record.run and record.state == "running":
+                record.run.stop({"state": "cancelled", "error": {"message": "the workflow was cancelled"}})
             elif record.state in UNFINISHED:
                 reason = "the task was cancelled"
                 if dependency:
                     record.cause, reason = dependency.cause, f"the dependency {dependency.id} did not succeed"
                 record.state, record.end = "cancelled", {"error": record.cause or {"message": reason}}
                 pending.extend((dependent, record) for dependent in record.dependents)
+                record.on_finished()
 
     def wake(self) -> None:
         """Queues the snoozed tasks."""
@@ -135,6 +171,10 @@ class Queue:
             if record.state != "queued":
                 continue
             record.state = "running"
+            if record.run:
+                record.run.start()
+                continue
+            self._running += 1
             record.attempts += 1
             start = {
                 "attempt": {"task": record.id, "number": record.attempts},
@@ -144,6 +184,7 @@ class Queue:
                 "retries_left": record.spec.get("retries", 0) + 1 + record.snoozes - record.attempts,
                 "submitted_ms": record.submitted_ms,
                 "failure": record.spec.get("failure"),
+                "workflow": record.spec.get("history"),
                 "checkpoint": record.reported.get("checkpoint"),
                 "inputs": [self.records[id].outcome() for id in record.spec.get("after", ())],
             }
@@ -154,13 +195,11 @@ class Queue:
     def finish(self, context: Context, end: _execution.End) -> None:
         record = self.records[context.id]
         record.context, record.end = None, end
+        self._running -= 1
         if context.cancelled:
             self.cancel(record)
         elif end["outcome"] == "succeeded":
-            record.state = "succeeded"
-            for dependent in record.dependents:
-                dependent.blockers -= 1
-                self._enqueue(dependent)
+            self.conclude(record, "succeeded", end)
         elif end.get("snoozed"):
             record.state, record.end = "scheduled", {}
             record.snoozes += 1
@@ -169,19 +208,30 @@ class Queue:
             record.state = "blocked"
             self._enqueue(record)
         else:
-            record.state = "dead" if record.spec.get("retries") and not end["permanent"] else "failed"
+            is_dead = record.spec.get("retries") and not end["permanent"]
+            self.conclude(record, "dead" if is_dead else "failed", end)
+
+    def conclude(self, record: Record, state: str, end: _execution.End) -> None:
+        """Gives a task or a workflow that has run its final state."""
+        record.state, record.end = state, end
+        if state not in ("succeeded", "cancelled"):
             error = end["error"]
             record.cause = {**error, "message": f"dependency {record.id} failed: {error['message']}"}
-            for dependent in record.dependents:
-                self.cancel(dependent, record)
             if kind := record.spec.get("on_failure_kind"):
                 callback = {"kind": kind, "payload": record.spec["payload"], "retries": _CALLBACK_RETRIES}
                 self.submit(os.urandom(16).hex(), {**callback, "failure": record.outcome()})
+        for dependent in record.dependents:
+            if state == "succeeded":
+                dependent.blockers -= 1
+                self._enqueue(dependent)
+            else:
+                self.cancel(dependent, record)
+        record.on_finished()
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self.records[context.id].reported.update(fields)
 
-    def _enqueue(self, record: _Record) -> None:
+    def _enqueue(self, record: Record) -> None:
         if record.state == "blocked" and not record.blockers:
             record.state = "queued"
             heapq.heappush(self._ready, (-record.spec.get("priority", 0), record.position, record.id))

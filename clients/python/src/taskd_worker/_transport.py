@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
-from typing import Any, NamedTuple, TypeVar
+from contextvars import ContextVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from ._errors import RequestError
 
@@ -32,6 +33,23 @@ class Request(NamedTuple):
 Operation = Generator[Request, dict[str, Any], T]
 
 
+# While a workflow function runs, the function that ends its replay with an error.
+replaying: ContextVar[Callable[[Exception], NoReturn] | None] = ContextVar(
+    "taskd_worker.replaying", default=None
+)
+
+
+def reject_in_workflow() -> None:
+    """Rejects an action that every replay of a workflow function would repeat."""
+    if abort := replaying.get():
+        abort(
+            RuntimeError(
+                "a workflow function cannot submit tasks or use handles, because it is replayed: "
+                "use flow.run(name, task.step(...)), or move the call into a step or flow.value()"
+            )
+        )
+
+
 class Transport(ABC):
     @abstractmethod
     def request(self, request: Request) -> dict[str, Any]:
@@ -42,6 +60,7 @@ class Transport(ABC):
         """Returns the body of the response, or raises `RequestError`."""
 
     def run(self, operation: Operation[T]) -> T:
+        reject_in_workflow()
         try:
             request = next(operation)
             while True:
@@ -56,6 +75,7 @@ class Transport(ABC):
             return result
 
     async def arun(self, operation: Operation[T]) -> T:
+        reject_in_workflow()
         try:
             request = next(operation)
             while True:

@@ -65,6 +65,15 @@ export class Cluster implements Backend {
     }
   }
 
+  async signal(id: string, name: string, value: string): Promise<void> {
+    const path = `/v1/tasks/${id}/signals/${encodeURIComponent(name)}`;
+    try {
+      await this.#connection.call({ method: "PUT", path, body: `{"value":${value}}` });
+    } catch (error) {
+      throw error instanceof RequestError && error.status === 404 ? new ResultExpired(id) : error;
+    }
+  }
+
   async cancel(id: string): Promise<void> {
     try {
       await this.#connection.call({ method: "POST", path: `/v1/tasks/${id}/cancel`, body: "{}" });

@@ -54,6 +54,7 @@ export function endOf(attempt: Attempt, natural: Outcome): End {
     attempt: attempt.start.attempt,
     outcome: outcome.outcome,
     result: outcome.result,
+    decision: outcome.decision,
     error: outcome.error,
     permanent: outcome.permanent,
     retry_after_ms: outcome.retry_after_ms,

@@ -1,0 +1,68 @@
+"""Functions that can be submitted as workflows."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from . import _payload
+from ._context import Context
+from ._errors import Fail
+from ._flow import Flow
+from ._handler import RETRY_ALL, Declined, Invocation
+from ._options import Spec
+from ._replay import Replay, not_async
+from ._signature import parameters_of
+from ._task import Task
+
+if TYPE_CHECKING:
+    from ._app import App
+
+_VERSION_MAX = 2**32 - 1
+
+
+class Workflow(Task[..., Any]):
+    """A task whose attempts are decisions. Applications see it as a `Task` without the first parameter."""
+
+    def __init__(
+        self,
+        app: App,
+        kind: str,
+        function: Callable[..., Any],
+        options: Mapping[str, Any],
+        queue: str,
+        version: int,
+    ) -> None:
+        if inspect.iscoroutinefunction(function):
+            raise TypeError(not_async(kind))
+        if isinstance(version, bool) or not isinstance(version, int) or not 1 <= version <= _VERSION_MAX:
+            raise ValueError(f"invalid version {version!r:.80}: expected a positive integer")
+        first = next(iter(parameters_of(function).parameters.values()), None)
+        if first is None or first.kind > first.POSITIONAL_OR_KEYWORD:
+            raise TypeError(f"the workflow {kind} must take the flow as its first parameter")
+        super().__init__(app, kind, function, {}, queue, RETRY_ALL, [first.name])
+        self._spec = Spec(kind, {"workflow": True}).updated(options, self._signature.names)
+        self._version = version
+
+    def __repr__(self) -> str:
+        return f"<Workflow {self.kind}>"
+
+    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise TypeError(f"the workflow {self.kind} cannot be called: submit it; in tests, use app.testing()")
+
+    def _prepare(self, context: Context) -> Invocation:
+        if not (history := context._start.get("workflow")):
+            raise Fail(f"{self.kind} is a workflow, but was submitted without the option `workflow`")
+        replay = Replay(self.kind, history, self._version)
+        if replay.version > self._version:
+            raise Declined(f"{self.kind} needs version {replay.version}, but this worker has {self._version}")
+        payload = _payload.read(context)
+        plain = payload.with_inputs(context)
+
+        def decide() -> dict[str, Any]:
+            args, kwargs = self._signature.decode(plain, payload.kwargs)
+            flow = Flow(replay)
+            return replay.decide(lambda: self._function(flow, *args, **kwargs), self._signature.encode_result)
+
+        return Invocation(self.kind, decide, lambda decision: decision, output="decision")

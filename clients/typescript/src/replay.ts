@@ -1,0 +1,313 @@
+// Replays a workflow function against its history, and derives one decision.
+//
+// Outcomes are delivered one at a time, in the order in which the steps finished, and only when the function has nothing left to do.
+// Concurrent branches and `Promise.race` therefore behave alike in every replay. The event loop does not turn in the meantime, so a
+// timer or a request never completes. Once the decision is final, the promises of the flow stay pending, and no `finally` block runs.
+
+import v8 from "node:v8";
+
+import { decodeResult } from "./codec.js";
+import { currentAttempt } from "./context.js";
+import { checkStepName } from "./definition.js";
+import { describeError, Fail, SignalTimeout, TaskFailed } from "./errors.js";
+import { clip } from "./json.js";
+import type { Cleanup, Decision, History, NewStep, StepRecord } from "./protocol.js";
+
+// The cluster's limits.
+export const STEPS_MAX = 1000;
+export const HISTORY_BYTES_MAX = 2 * 1024 * 1024;
+/** The cluster's limit of 1 MiB, less the room for the awaited names or the outcome. */
+const ADDITIONS_BYTES_MAX = 700 * 1024;
+
+const FOREIGN =
+  "awaits something other than its flow, such as a timer or a request: move that into a step or flow.value()";
+
+/** The fake timers of test runners replace the method later. */
+const nextTick = process.nextTick.bind(process);
+
+/** The kinds that have caused a warning about their size. */
+const largeKinds = new Set<string>();
+
+interface Waiter {
+  mode: "all" | "any";
+  missing: Set<string>;
+  resolve(): void;
+}
+
+interface Value {
+  name: string;
+  compute(): Promise<string>;
+  resolve(text: string): void;
+}
+
+/**
+ * The history of a workflow, and what one call of its function adds to it.
+ *
+ * @internal
+ */
+export class Replay {
+  readonly id: string;
+  readonly version: number;
+  readonly values: Map<string, string>;
+  readonly #kind: string;
+  readonly #undelivered: StepRecord[];
+  readonly #delivered = new Map<string, StepRecord>();
+  readonly #kinds: Map<string, string>;
+  readonly #claimed = new Set<string>();
+  readonly #waiters = new Set<Waiter>();
+  readonly #requestedValues: Value[] = [];
+  /** The errors that the function has received, and the names of their steps. */
+  readonly #failures = new Map<unknown, string>();
+  readonly #added = { values: [] as [string, string][], cleanups: [] as Cleanup[], steps: [] as NewStep[] };
+  #addedBytes = 0;
+  #count: number;
+  /** Set as soon as the function has settled or has made a mistake. */
+  #end: { result: unknown } | { error: unknown } | undefined;
+  /** Set while the function of a value runs. */
+  #interrupt: (() => void) | undefined;
+
+  constructor(
+    kind: string,
+    { run, version, values = {}, cleanups = [], steps = [] }: History,
+    latest: number,
+  ) {
+    this.id = run;
+    this.version = version ?? latest;
+    this.values = new Map(Object.entries(values));
+    this.#kind = kind;
+    this.#undelivered = steps.filter(({ state }) => state).reverse();
+    this.#kinds = new Map(steps.map(({ name, kind }) => [name, kind]));
+    for (const name of cleanups) this.#kinds.set(name, "cleanup");
+    this.#count = this.#kinds.size;
+    for (const name of this.values.keys()) this.#kinds.set(name, "value");
+    const texts = [...this.values.values(), ...steps.map(({ result = "" }) => result)];
+    const bytes = texts.reduce((sum, text) => sum + text.length, 0);
+    if ((2 * this.#count > STEPS_MAX || 2 * bytes > HISTORY_BYTES_MAX) && !largeKinds.has(kind)) {
+      largeKinds.add(kind);
+      process.emitWarning(`a workflow ${kind} has used half of its 1,000 steps or its 2 MiB of history`);
+    }
+  }
+
+  /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
+  async decide(call: () => unknown, encode: (result: unknown) => string | undefined): Promise<Decision> {
+    await this.#drive(call);
+    const { values, cleanups, steps } = this.#added;
+    const decision = { version: this.version, values: Object.fromEntries(values), cleanups, steps };
+    const end = this.#end;
+    // A timer can still resume the function.
+    this.#end = { result: undefined };
+    if (!end) return { ...decision, wait: this.#condition() };
+    if ("error" in end) return { ...decision, steps: [], outcome: this.#failure(end.error) };
+    try {
+      return { ...decision, outcome: { result: encode(end.result) ?? "null" } };
+    } catch (error) {
+      return { ...decision, steps: [], outcome: { error: describeError(error) } };
+    }
+  }
+
+  /** Runs a part of a flow method, unless the decision is final. The function cannot mistake its errors for those of a step. */
+  attempt<T>(operation: () => T): T | undefined {
+    this.#interrupt?.();
+    try {
+      if (!this.#end) return operation();
+    } catch (error) {
+      this.abort(error);
+    }
+    return undefined;
+  }
+
+  /** Like `attempt`, but stays pending unless the operation succeeds. */
+  read<T>(operation: () => T): Promise<T> {
+    return new Promise((resolve) => this.attempt(() => resolve(operation())));
+  }
+
+  /** Ends the replay with an error, which the function cannot catch. */
+  abort(error: unknown): void {
+    this.#end ??= { error };
+  }
+
+  /** Reserves a name, and returns true if the history does not have it. */
+  claim(name: string, kind: string): boolean {
+    checkStepName(name);
+    if (this.#claimed.has(name))
+      throw new Error(
+        `the name ${JSON.stringify(name)} is used twice: in a loop, include the index in the name`,
+      );
+    this.#claimed.add(name);
+    const recorded = this.#kinds.get(name);
+    if (recorded === undefined || recorded === kind) return recorded === undefined;
+    throw new Error(
+      `the step ${JSON.stringify(name)} was recorded as ${recorded}, but is now ${kind}: ` +
+        "restore it, and use flow.version to change it for new workflows",
+    );
+  }
+
+  addStep(step: NewStep): void {
+    this.#charge(step, 1);
+    this.#added.steps.push(step);
+  }
+
+  addCleanup(cleanup: Cleanup): void {
+    this.#charge(cleanup, 1);
+    this.#added.cleanups.push(cleanup);
+  }
+
+  record(name: string, text: string): void {
+    this.#charge([name, text], 0);
+    this.#added.values.push([name, text]);
+    this.values.set(name, text);
+  }
+
+  /** Resolves to the JSON text of a value. A new value and a recorded one resolve at the same point of the replay. */
+  value(name: string, compute: () => Promise<string>): Promise<string> {
+    return new Promise((resolve) =>
+      this.attempt(() => {
+        this.claim(name, "value");
+        this.#requestedValues.push({ name, compute, resolve });
+      }),
+    );
+  }
+
+  /** Resolves when the outcomes of the steps have been delivered. */
+  wait(mode: Waiter["mode"], names: readonly string[]): Promise<void> {
+    return new Promise((resolve) =>
+      this.attempt(() => {
+        const missing = names.filter((name) => !this.#delivered.has(name));
+        if (mode === "all" ? missing.length === 0 : missing.length < names.length) resolve();
+        else this.#waiters.add({ mode, missing: new Set(missing), resolve });
+      }),
+    );
+  }
+
+  earliest(names: ReadonlyMap<string, unknown>): string | undefined {
+    return [...this.#delivered.keys()].find((name) => names.has(name));
+  }
+
+  /** Returns the JSON result of a delivered step, or throws its error. */
+  result(name: string): unknown {
+    const { id, kind, state = "", result, error, unavailable } = this.#delivered.get(name) as StepRecord;
+    if (state !== "succeeded") {
+      const isTimeout = kind === "signal" && state === "timed_out";
+      const failure = isTimeout ? new SignalTimeout(name) : new TaskFailed(id, state, error);
+      this.#failures.set(failure, name);
+      throw failure;
+    }
+    if (unavailable)
+      this.abort(
+        new Fail(`the result of the step ${JSON.stringify(name)} is not available (${unavailable})`),
+      );
+    return decodeResult(id, result, undefined);
+  }
+
+  async #drive(call: () => unknown): Promise<void> {
+    const attempt = currentAttempt.getStore();
+    if (!attempt) throw new Error("a decision needs an attempt");
+    // The worker must not wait for the promises that a replay leaves pending.
+    const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
+    // A branch can fail long before the function awaits it, which is not an unhandled rejection.
+    const promises: Promise<unknown>[] = [];
+    const stopHook = v8.promiseHooks.onInit((promise) => {
+      if (currentAttempt.getStore() === scope) promises.push(promise);
+    }) as () => void;
+    try {
+      // A tick runs after the microtasks only if a microtask has requested it.
+      await Promise.resolve();
+      currentAttempt.run(scope, () => void this.#run(call));
+      do {
+        await new Promise((resolve) => nextTick(resolve));
+        for (const promise of promises.splice(0)) promise.catch(() => undefined);
+      } while (!this.#end && ((await this.#deliverValue()) || this.#deliverOutcomes()));
+    } finally {
+      stopHook();
+    }
+  }
+
+  async #run(call: () => unknown): Promise<void> {
+    try {
+      const result = await call();
+      this.attempt(() => (this.#end = { result }));
+    } catch (error) {
+      this.attempt(() => this.abort(error));
+    }
+  }
+
+  async #deliverValue(): Promise<boolean> {
+    const value = this.#requestedValues.shift();
+    if (!value) return false;
+    if (!this.values.has(value.name)) {
+      try {
+        this.record(value.name, await Promise.race([this.#interruption(), value.compute()]));
+      } catch (error) {
+        this.abort(error);
+      }
+      this.#interrupt = undefined;
+    }
+    if (!this.#end) value.resolve(this.values.get(value.name) as string);
+    return true;
+  }
+
+  /** Rejects when the flow is used during a value's function, which may then be waiting for the flow forever. */
+  #interruption(): Promise<never> {
+    return new Promise((_, reject) => {
+      this.#interrupt = () => {
+        const error = new Error(`the function of flow.value() uses the flow, or the workflow ${FOREIGN}`);
+        this.abort(error);
+        reject(error);
+      };
+    });
+  }
+
+  /** Delivers outcomes until one of them resumes the function. Returns false if none does. */
+  #deliverOutcomes(): boolean {
+    for (let step = this.#undelivered.pop(); step; step = this.#undelivered.pop()) {
+      const { name } = step;
+      this.#delivered.set(name, step);
+      const waiting = this.#waiters.size;
+      for (const waiter of this.#waiters) {
+        if (!waiter.missing.delete(name) || (waiter.mode === "all" && waiter.missing.size > 0)) continue;
+        this.#waiters.delete(waiter);
+        waiter.resolve();
+      }
+      if (this.#waiters.size < waiting) return true;
+    }
+    return false;
+  }
+
+  /** Returns the condition under which the function can continue. */
+  #condition(): Decision["wait"] {
+    const [first, ...others] = this.#waiters;
+    if (!first) throw new Error(`the workflow ${this.#kind} ${FOREIGN}`);
+    if (others.length === 0 && first.mode === "all") return { all: [...first.missing] };
+    const names = [first, ...others].flatMap(({ mode, missing }) =>
+      [...missing].slice(mode === "all" ? -1 : 0),
+    );
+    return { any: [...new Set(names)] };
+  }
+
+  /** Returns the outcome for an error that fails the workflow, and throws any other. */
+  #failure(thrown: unknown): Decision["outcome"] {
+    // `Promise.any` wraps the errors of its members.
+    const isAny =
+      thrown instanceof AggregateError && thrown.errors.every((error) => this.#failures.has(error));
+    const cause: unknown = isAny ? thrown.errors[0] : thrown;
+    const step = this.#failures.get(cause);
+    if (step === undefined && !(cause instanceof Fail)) throw thrown;
+    const error = describeError(cause);
+    if (!(cause instanceof TaskFailed)) return { error, step };
+    const message = clip(`step ${step} failed: ${cause.message}`, 512);
+    return { error: { type: cause.type, message, traceback: cause.traceback || error.traceback }, step };
+  }
+
+  #charge(entry: object, steps: number): void {
+    this.#count += steps;
+    if (this.#count > STEPS_MAX)
+      throw new Fail(`the workflow exceeds the limit of ${STEPS_MAX} steps: continue in a new workflow`);
+    this.#addedBytes += Buffer.byteLength(JSON.stringify(entry));
+    if (this.#addedBytes > ADDITIONS_BYTES_MAX) {
+      throw new RangeError(
+        `the workflow adds more than ${ADDITIONS_BYTES_MAX / 1024} KiB of steps and values without waiting: ` +
+          "start the steps in batches, or pass references to large data",
+      );
+    }
+  }
+}

@@ -1,0 +1,245 @@
+// Workflows in test mode. tests/workers runs them against a node.
+
+import assert from "node:assert/strict";
+import { afterEach, beforeEach, describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import superjson from "superjson";
+import {
+  App,
+  chain,
+  Fail,
+  type Flow,
+  SignalTimeout,
+  type Task,
+  TaskFailed,
+  type Testing,
+} from "taskd-worker";
+
+describe("workflows in test mode", () => {
+  let app: App;
+  let tasks: Testing;
+  let calls: unknown[];
+  let echo: Task<[unknown], unknown>;
+  let decline: Task<[], never>;
+
+  beforeEach(() => {
+    app = new App("shop", { codec: superjson });
+    calls = [];
+    echo = app.task("echo", (value: unknown) => (calls.push(value), value));
+    decline = app.task("decline", (): never => {
+      throw new RangeError("no funds");
+    });
+    tasks = app.testing();
+  });
+  afterEach(() => tasks.close());
+
+  let count = 0;
+  async function resultOf<R>(body: (flow: Flow) => Promise<R>): Promise<R> {
+    return (await app.workflow(`flow${count++}`, body).submit()).result();
+  }
+
+  function defineOrder(): Task<[number], string> {
+    return app.workflow("order", { version: 2, timeout: "60d" }, async (flow, id: number) => {
+      await flow.run("charge", echo.step(id));
+      flow.cleanup("refund", echo.step("refund"), { on: "failure" });
+      flow.cleanup("close", echo.step("close"));
+      await flow.all(["a", "b"].map((item) => flow.start(`pack-${item}`, echo.step(item))));
+      await flow.sleep("transit", "3d");
+      const { by } = await flow.signal<{ by: string }>("delivered", { timeout: "30d" });
+      return `${by} ${flow.version}`;
+    });
+  }
+
+  it("runs each step once, and accepts an early signal", async () => {
+    const handle = await defineOrder().submit(7);
+    await handle.signal("delivered", { by: "post" });
+    await handle.signal("delivered", { by: "post" });
+    await assert.rejects(handle.signal("delivered", { by: "bike" }), { status: 409 });
+    assert.equal(await handle.result(), "post 2");
+    assert.deepEqual(calls, [7, "a", "b", "close"]);
+    assert.deepEqual(
+      tasks.submitted.map(({ args }) => args[0]),
+      [7, ...calls],
+    );
+    await assert.rejects(handle.signal("late"), { status: 409 });
+  });
+
+  it("advances the time on request, and until a timeout for a result", async () => {
+    const order = defineOrder();
+    const [first, second] = [await order.submit(1), await order.submit(2)];
+    await tasks.run({ advance: "32d" });
+    assert.equal((await second.status()).state, "running");
+    await app.handle(first.id).signal("delivered", { by: "post" });
+    assert.equal((await first.status()).state, "succeeded");
+    await assert.rejects(second.result(), { state: "failed", type: "SignalTimeout" });
+    assert.deepEqual(calls.slice(-2), ["close", "refund"]);
+  });
+
+  it("keeps the order of timers during concurrent waits", async () => {
+    const race = app.workflow("race", async (flow, delay: string) => {
+      const limit = flow.startSleep("limit", "1h");
+      await flow.sleep("delay", delay);
+      return (await flow.first([limit, flow.start("work", echo.step(0))])).name;
+    });
+    const handles = await race.submitMany([["1m"], ["2h"], ["59m"]]);
+    assert.deepEqual(await app.results(handles), ["work", "limit", "work"]);
+  });
+
+  it("runs cleanups after a cancellation and after a timeout", async () => {
+    const order = defineOrder();
+    const cancelled = await order.submit(1);
+    await cancelled.cancel();
+    assert.deepEqual(calls.slice(-2), ["close", "refund"]);
+    await assert.rejects(cancelled.result(), { state: "cancelled" });
+    await assert.rejects((await order.using({ timeout: "1d" }).submit(2)).result(), { state: "timed_out" });
+    assert.deepEqual(calls.slice(-5), [2, "a", "b", "close", "refund"]);
+  });
+
+  it("passes failures to the function, which can catch them", async () => {
+    const caught = await resultOf(async (flow) => [
+      await flow
+        .run("charge", decline.step())
+        .catch((error: unknown) => error instanceof TaskFailed && error.type),
+      await flow
+        .signal("paid", { timeout: -5 })
+        .catch((error: unknown) => error instanceof SignalTimeout && error.signal),
+    ]);
+    assert.deepEqual(caught, ["RangeError", "paid"]);
+    const failure = { state: "failed", type: "RangeError", message: "step charge failed: no funds" };
+    await assert.rejects(
+      resultOf((flow) => flow.run("charge", decline.step())),
+      failure,
+    );
+    await assert.rejects(
+      resultOf((flow) => Promise.any([flow.run("charge", decline.step())])),
+      failure,
+    );
+    await assert.rejects(
+      resultOf(() => Promise.reject(new Fail("no stock"))),
+      { type: "Fail", message: "no stock" },
+    );
+  });
+
+  it("replays a race with the same winner, and concurrent branches in the same order", async () => {
+    const order = await resultOf(async (flow) => {
+      const seen = [await Promise.race(["2d", "1d"].map((time) => flow.sleep(time, time).then(() => time)))];
+      const branch = async (time: string): Promise<void> => {
+        await flow.sleep(time, time);
+        seen.push(time);
+        await flow.run(`step-${seen.length}`, echo.step(time));
+      };
+      await Promise.all(["5d", "3d", "4d"].map(branch));
+      return seen;
+    });
+    assert.deepEqual(order, ["1d", "3d", "4d", "5d"]);
+    assert.deepEqual(calls, ["3d", "4d", "5d"]);
+  });
+
+  it("records a value once, with the codec, and lets it submit tasks", async () => {
+    const values = await resultOf(async (flow) => {
+      const date = await flow.value("date", async () => {
+        await sleep(1);
+        await echo.submit("submitted");
+        return new Date(5);
+      });
+      await flow.sleep("pause", "1d");
+      return [date, await flow.run("copy", echo.step(date)), flow.id];
+    });
+    assert.deepEqual(values, [new Date(5), new Date(5), tasks.submitted[0]?.id]);
+    assert.deepEqual(calls, ["submitted", new Date(5)]);
+  });
+
+  it("runs finally blocks only at the end, and causes no unhandled rejection", async () => {
+    const outcome = await resultOf(async (flow) => {
+      const branch = (async () => flow.run("charge", decline.step()))().then(() => "paid");
+      try {
+        await flow.sleep("pause", "1d");
+        await flow.value("slow", () => sleep(5));
+        return await branch;
+      } catch {
+        return "declined";
+      } finally {
+        await flow.run("release", echo.step("release"));
+      }
+    });
+    assert.deepEqual([outcome, calls], ["declined", ["release"]]);
+  });
+
+  const mistakes: [RegExp, (flow: Flow) => unknown][] = [
+    [/used twice/, (flow) => Promise.all([flow.sleep("a", 1), flow.sleep("a", 1)])],
+    [/invalid name/, (flow) => flow.sleep("a\n", 1)],
+    [/invalid duration/, (flow) => flow.sleep("a", "soon")],
+    [/cannot submit tasks/, () => echo.submit(1)],
+    [/awaits something other/, () => sleep(1)],
+    [/awaits something other/, (flow) => Promise.all([flow.sleep("a", 1), sleep(1)])],
+    [/awaits something other/, (flow) => Promise.race([flow.value("a", () => sleep(50)), sleep(1)])],
+    [/uses the flow/, (flow) => flow.value("a", () => flow.sleep("b", 1))],
+    [/no clock/, (flow) => flow.value("a", () => Promise.reject(new Error("no clock")))],
+    [/4096 bytes/, (flow) => flow.value("a", () => "x".repeat(4096))],
+    [/16384 bytes/, (flow) => flow.run("a", echo.step("x".repeat(16384)))],
+    [
+      /700 KiB/,
+      (flow) => Array.from({ length: 50 }, (_, n) => flow.start(`${n}`, echo.step("x".repeat(16000)))),
+    ],
+    [/single task/, (flow) => flow.run("a", chain(echo.step(1), echo.step(2)))],
+    [/option key/, (flow) => flow.run("a", echo.using({ key: 1 }).step(1))],
+    [/results of flow.start/, (flow) => flow.all([flow.run("a", echo.step(1)) as never])],
+  ];
+  for (const [index, [message, mistake]] of mistakes.entries()) {
+    it(`is suspended by mistake ${index} (${message.source}), which it cannot catch`, async () => {
+      const result = resultOf(async (flow) => {
+        flow.cleanup("cleanup", echo.step("cleanup"));
+        try {
+          await mistake(flow);
+        } catch {
+          await flow.run("compensate", echo.step("compensate"));
+        }
+      });
+      await assert.rejects(
+        result,
+        (error: Error) => /is suspended/.test(error.message) && message.test(error.message),
+      );
+      assert.deepEqual(calls, []);
+    });
+  }
+
+  it("reports a wait that cannot end", async () => {
+    await assert.rejects(
+      resultOf((flow) => flow.signal("approved")),
+      /waits for approved/,
+    );
+  });
+
+  it("fails at the limits of steps and history, after its cleanups", async () => {
+    const large = app.task("large", () => "x".repeat(250_000));
+    const many = resultOf(async (flow) => {
+      flow.cleanup("cleanup", echo.step("many"));
+      for (let n = 0; n < 1000; n++) flow.startSleep(`${n}`, 1);
+    });
+    await assert.rejects(many, { state: "failed", message: /limit of 1000 steps/ });
+    const big = resultOf(async (flow) => {
+      flow.cleanup("cleanup", echo.step("big"));
+      for (let n = 0; ; n++) await flow.run(`${n}`, large.step());
+    });
+    await assert.rejects(big, { state: "failed", message: /2 MiB of history/ });
+    assert.deepEqual(calls, ["many", "big"]);
+  });
+
+  it("is part of a chain, has a failure callback, and rejects the options of attempts", async () => {
+    const twice = app.workflow("twice", async (flow, n: number) => {
+      await flow.sleep("pause", "1d");
+      if (n < 0) throw new Fail("negative");
+      return 2 * n;
+    });
+    twice.onFailure(({ args }) => calls.push(args));
+    assert.equal(await (await chain(echo.step(2), twice.pipe(), echo.pipe()).submit()).result(), 4);
+    await assert.rejects((await twice.submit(-1)).result(), { message: "negative" });
+    await tasks.run();
+    assert.deepEqual(calls, [2, 4, [-1]]);
+    assert.throws(() => twice.using({ retries: 1 }), /set it on a step/);
+    assert.throws(() => twice(1), /cannot be called/);
+    // @ts-expect-error The flow is not an argument.
+    assert.ok(twice.step("1"));
+  });
+});
