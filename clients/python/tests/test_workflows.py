@@ -9,7 +9,7 @@ from datetime import date, timedelta
 from typing import Any
 
 import pytest
-from taskd_worker import App, Fail, Flow, RequestError, SignalTimeout, TaskFailed, Testing, chain
+from taskd_worker import App, Fail, Flow, RequestError, SignalTimeout, Snooze, TaskFailed, Testing, chain
 
 app = App("flows", typed=True)
 calls: list[object] = []
@@ -133,6 +133,19 @@ def test_first_keeps_its_winner() -> None:
     assert app.results([early, late]) == ["approved", "limit"]
 
 
+def test_ignored_tasks_finish_but_losers_are_cancelled(tasks: Testing) -> None:
+    @app.task
+    def poll() -> None:
+        raise Snooze(1)
+
+    def careless(flow: Flow) -> None:
+        flow.first([flow.start("lost", poll.step()), flow.start("won", echo.step(1))])
+        flow.start("ignored", echo.step(2))
+
+    result_of(careless)
+    assert [task.state for task in tasks.submitted[1:]] == ["cancelled", "succeeded", "succeeded"]
+
+
 def test_values_are_recorded_and_results_are_typed() -> None:
     @app.workflow
     def typed(flow: Flow, day: date) -> tuple[date, str, str]:
@@ -242,5 +255,7 @@ def test_invalid_definitions() -> None:
         app.workflow(version=0)(lambda flow: None)
     with pytest.raises(TypeError, match="set it on a step"):
         order.using(retries=1)
+    with pytest.raises(ValueError, match="maximum 16384"):
+        app.workflow(name="long")(lambda flow, text: None).submit("x" * 16384)
     with pytest.raises(TypeError, match="cannot be called"):
         order(1)

@@ -22,6 +22,8 @@ export const ATTEMPT_OPTIONS = [
   "progressTimeout",
   "stopGrace",
   "onLost",
+  "rate",
+  "rateKey",
 ] as const;
 
 /** The options of `app.workflow`. `timeout` limits the whole workflow. */

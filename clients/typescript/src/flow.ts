@@ -4,14 +4,11 @@ import { createHash } from "node:crypto";
 
 import { type Codec, decode, encodeValue } from "./codec.js";
 import { TooLarge } from "./json.js";
-import { type TaskDocument, VALUE_BYTES_MAX } from "./protocol.js";
+import { type TaskDocument, VALUE_BYTES_MAX, WORKFLOW_PAYLOAD_BYTES_MAX } from "./protocol.js";
 import type { Replay } from "./replay.js";
 import { type Call, documentOf, Group, Step } from "./steps.js";
 import { type Duration, milliseconds } from "./time.js";
 import { currentTraceparent } from "./trace.js";
-
-/** The cluster's limit for the payload of a step. */
-const PAYLOAD_BYTES_MAX = 16 * 1024;
 
 /** A step, a sleep or a wait for a signal that a workflow has started. */
 export interface Pending<R = unknown> {
@@ -43,10 +40,12 @@ export class Flow {
 
   /** Runs a task as a step, and resolves to its result. Rejects with `TaskFailed`. */
   run<R>(name: string, step: Step<R>): Promise<R> {
-    return this.start(name, step).result();
+    const result = this.start(name, step).result();
+    this.#replay.ignored.set(result, name);
+    return result;
   }
 
-  /** Starts a task as a step without waiting. A step is canceled if the workflow finishes first. */
+  /** Starts a task as a step without waiting for it. */
   start<R>(name: string, step: Step<R>): Pending<R> {
     const codec = this.#replay.attempt(() => {
       const call = singleCall(name, step);
@@ -54,7 +53,9 @@ export class Flow {
         this.#replay.addStep({ name, task: stepDocument(name, call) });
       return call.client.codec;
     });
-    return this.#pending(name, codec);
+    const pending = this.#pending<R>(name, codec);
+    this.#replay.ignored.set(pending, name);
+    return pending;
   }
 
   /** Waits for a time, without occupying a worker. */
@@ -102,7 +103,7 @@ export class Flow {
     return results as { -readonly [K in keyof P]: ResultOf<P[K]> };
   }
 
-  /** Resolves to the step that finishes first, even if it fails. The other steps continue. */
+  /** Resolves to the step that finishes first, even if it fails. The others run until the workflow ends. */
   async first<P extends Pending>(steps: readonly P[]): Promise<P> {
     const replay = this.#replay;
     const members = new Map(this.#members(steps).map((member) => [member.name, member]));
@@ -143,6 +144,7 @@ export class Flow {
 
   #pending<R>(name: string, codec: Codec | undefined): Pending<R> {
     const result = async (): Promise<R> => {
+      this.#replay.ignored.delete(pending);
       await this.#replay.wait("all", [name]);
       const json = this.#replay.result(name);
       return this.#replay.read(() => decode(json, codec) as R);
@@ -156,6 +158,7 @@ export class Flow {
     const members = this.#replay.attempt(() => {
       if (!Array.isArray(steps) || !steps.every((step: Pending) => this.#started.has(step)))
         throw new TypeError("expected an array of results of flow.start()");
+      for (const step of steps) this.#replay.ignored.delete(step);
       return [...steps] as P[];
     });
     return members ?? [];
@@ -195,7 +198,7 @@ function stepDocument(name: string, call: Call): TaskDocument {
     undefined,
     call.client.headers(kind),
   );
-  if (Buffer.byteLength(document.payload) > PAYLOAD_BYTES_MAX)
-    throw new TooLarge(`the payload of the step ${name}`, PAYLOAD_BYTES_MAX);
+  if (Buffer.byteLength(document.payload) > WORKFLOW_PAYLOAD_BYTES_MAX)
+    throw new TooLarge(`the payload of the step ${name}`, WORKFLOW_PAYLOAD_BYTES_MAX);
   return document;
 }

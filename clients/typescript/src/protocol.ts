@@ -3,6 +3,8 @@
 import type { Json } from "./json.js";
 
 export const PAYLOAD_BYTES_MAX = 256 * 1024;
+/** The limit for the payload of a workflow, and of each of its steps. */
+export const WORKFLOW_PAYLOAD_BYTES_MAX = 16 * 1024;
 export const RESULT_BYTES_MAX = 256 * 1024;
 export const CHECKPOINT_BYTES_MAX = 4096;
 /** The limit for a signal and for a value of a workflow. */

@@ -49,6 +49,8 @@ export class Replay {
   readonly id: string;
   readonly version: number;
   readonly values: Map<string, string>;
+  /** The started tasks that the function has not waited for, by their `Pending` or promise. A success waits for them. */
+  readonly ignored = new Map<unknown, string>();
   readonly #kind: string;
   readonly #undelivered: StepRecord[];
   readonly #delivered = new Map<string, StepRecord>();
@@ -98,8 +100,11 @@ export class Replay {
     this.#end = { result: undefined };
     if (!end) return { ...decision, wait: this.#condition() };
     if ("error" in end) return { ...decision, steps: [], outcome: this.#failure(end.error) };
+    const finished = new Set([...this.#delivered.values(), ...this.#undelivered].map(({ name }) => name));
+    const unfinished = [...this.ignored.values()].filter((name) => !finished.has(name));
+    if (unfinished.length > 0) return { ...decision, wait: { all: unfinished } };
     try {
-      return { ...decision, outcome: { result: encode(end.result) ?? "null" } };
+      return { ...decision, steps: [], outcome: { result: encode(end.result) ?? "null" } };
     } catch (error) {
       return { ...decision, steps: [], outcome: { error: describeError(error) } };
     }
@@ -206,8 +211,10 @@ export class Replay {
     const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
     // A branch can fail long before the function awaits it, which is not an unhandled rejection.
     const promises: Promise<unknown>[] = [];
-    const stopHook = v8.promiseHooks.onInit((promise) => {
-      if (currentAttempt.getStore() === scope) promises.push(promise);
+    const stopHook = v8.promiseHooks.onInit((promise, awaited) => {
+      if (currentAttempt.getStore() !== scope) return;
+      promises.push(promise);
+      this.ignored.delete(awaited);
     }) as () => void;
     try {
       // A tick runs after the microtasks only if a microtask has requested it.

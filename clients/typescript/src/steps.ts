@@ -8,7 +8,13 @@ import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
 import { encode } from "./json.js";
-import { PAYLOAD_BYTES_MAX, type Payload, type Submission, type TaskDocument } from "./protocol.js";
+import {
+  PAYLOAD_BYTES_MAX,
+  type Payload,
+  type Submission,
+  type TaskDocument,
+  WORKFLOW_PAYLOAD_BYTES_MAX,
+} from "./protocol.js";
 import { currentTraceparent } from "./trace.js";
 
 /** The node's limit on the dependencies of one task. */
@@ -177,8 +183,9 @@ export function documentOf(
     else rest += `,"pass":"${pass}"`;
   }
   const payload = `{"args":${args}${rest}}`;
-  if (Buffer.byteLength(payload) > PAYLOAD_BYTES_MAX) {
-    throw new RangeError(`${kind}: the payload exceeds the limit of ${PAYLOAD_BYTES_MAX} bytes`);
+  const bytesMax = call.definition.version ? WORKFLOW_PAYLOAD_BYTES_MAX : PAYLOAD_BYTES_MAX;
+  if (Buffer.byteLength(payload) > bytesMax) {
+    throw new RangeError(`${kind}: the payload exceeds the limit of ${bytesMax} bytes`);
   }
   return { kind, worker: true, payload, on_failure_kind: failureKind, ...call.fields };
 }

@@ -11,6 +11,7 @@ import {
   Fail,
   type Flow,
   SignalTimeout,
+  Snooze,
   type Task,
   TaskFailed,
   type Testing,
@@ -136,6 +137,18 @@ describe("workflows in test mode", () => {
     assert.deepEqual(calls, ["3d", "4d", "5d"]);
   });
 
+  it("finishes the tasks that it never awaited, but cancels the losers of a race", async () => {
+    const poll = app.task("poll", () => Promise.reject(new Snooze("1s")));
+    await resultOf(async (flow) => {
+      await flow.first([flow.start("lost-1", poll.step()), flow.start("won-1", echo.step(1))]);
+      await Promise.race([flow.run("lost-2", poll.step()), flow.run("won-2", echo.step(2))]);
+      flow.start("started", echo.step(3));
+      void flow.run("forgotten", echo.step(4));
+    });
+    assert.deepEqual(calls, [1, 2, 3, 4]);
+    assert.equal(tasks.submitted.filter(({ state }) => state === "cancelled").length, 2);
+  });
+
   it("records a value once, with the codec, and lets it submit tasks", async () => {
     const values = await resultOf(async (flow) => {
       const date = await flow.value("date", async () => {
@@ -238,6 +251,7 @@ describe("workflows in test mode", () => {
     await tasks.run();
     assert.deepEqual(calls, [2, 4, [-1]]);
     assert.throws(() => twice.using({ retries: 1 }), /set it on a step/);
+    await assert.rejects(twice.submit("x".repeat(16384) as never), /limit of 16384 bytes/);
     assert.throws(() => twice(1), /cannot be called/);
     // @ts-expect-error The flow is not an argument.
     assert.ok(twice.step("1"));

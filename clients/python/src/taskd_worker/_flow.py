@@ -12,13 +12,12 @@ from . import _json, _trace
 from ._duration import Duration, milliseconds
 from ._graph import Step
 from ._replay import Replay
-from ._submit import Call
+from ._submit import WORKFLOW_PAYLOAD_BYTES_MAX, Call
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
-# The cluster's limits.
-_PAYLOAD_BYTES_MAX = 16 * 1024
+# The cluster's limit.
 _VALUE_BYTES_MAX = 4096
 
 
@@ -61,11 +60,12 @@ class Flow:
         return self.start(name, step).result()
 
     def start(self, name: str, step: Step[R]) -> Pending[R]:
-        """Starts a task as a step without waiting. A step is cancelled if the workflow finishes first."""
+        """Starts a task as a step without waiting for it."""
         with self._replay.operation():
             call = _single_call(name, step)
             if self._replay.claim(name, call.spec.kind):
                 self._replay.add("steps", {"name": name, "task": _document(name, call)})
+        self._replay.ignored.add(name)
         return Pending(self._replay, name, call.decode_result)
 
     def sleep(self, name: str, duration: Duration) -> None:
@@ -104,8 +104,9 @@ class Flow:
         return [member.result() for member in members]
 
     def first(self, steps: Iterable[Pending[R]]) -> Pending[R]:
-        """Returns the step that finishes first, even if it fails. The other steps continue."""
+        """Returns the step that finishes first, even if it fails. The others run until the workflow ends."""
         replay, members = self._replay, {member.name: member for member in self._members(steps)}
+        replay.ignored.difference_update(members)
         # The TypeScript SDK derives the same name.
         record = "first:" + hashlib.sha256("\n".join(members).encode()).hexdigest()[:32]
         with replay.operation():
@@ -171,5 +172,5 @@ def _document(name: str, call: Call) -> dict[str, Any]:
         option = min(rejected)
         raise ValueError(f"the step {name!r} cannot have the option {option}: add using({option}=None)")
     document: dict[str, Any] = json.loads(f"{{{call.members(_trace.outgoing())}}}")
-    _json.limited(document["payload"], f"the payload of the step {name!r}", _PAYLOAD_BYTES_MAX)
+    _json.limited(document["payload"], f"the payload of the step {name!r}", WORKFLOW_PAYLOAD_BYTES_MAX)
     return document

@@ -62,6 +62,8 @@ _ATTEMPT_OPTIONS = {
     "progress_timeout",
     "stop_grace",
     "on_lost",
+    "rate",
+    "rate_key",
 }
 _RATE = re.compile(r"[1-9]\d*/\S.*", re.ASCII)
 

@@ -43,6 +43,8 @@ class Replay:
         self.id: str = history["run"]
         self.version: int = history.get("version", version)
         self.values: dict[str, str] = dict(history.get("values", {}))
+        self.ignored: set[str] = set()
+        """The started tasks that are not part of a race. A success waits for them."""
         self._kind = kind
         steps, cleanups = history.get("steps", ()), history.get("cleanups", ())
         # In the order in which they finished.
@@ -64,11 +66,14 @@ class Replay:
         """Calls the function and returns the decision. Raises the exception of a bug in the function."""
         try:
             result = self._call(function)
+            if unfinished := sorted(self.ignored - self._finished.keys()):
+                self._decision.setdefault("wait", {"all": unfinished})
             if "wait" not in self._decision:
                 self._decision["outcome"] = {"result": encode(result) or "null"}
         except (Fail, TaskdError) as error:
-            self._decision.pop("steps", None)
             self._decision["outcome"] = self._failure(error)
+        if "outcome" in self._decision:
+            self._decision.pop("steps", None)
         texts = [*self.values.values(), *(step.get("result", "") for step in self._finished.values())]
         if 2 * self._count > STEPS_MAX or 2 * sum(map(len, texts)) > HISTORY_BYTES_MAX:
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")

@@ -24,6 +24,9 @@ _BATCH_BYTES_MAX = 2 * 1024 * 1024
 # The node inserts a task for each part of this size of a longer list of dependencies.
 _JOIN_SIZE = 64
 
+# The limit for the payload of a workflow, and of each of its steps.
+WORKFLOW_PAYLOAD_BYTES_MAX = 16 * 1024
+
 _TRANSIENT_STATUSES = {"full": 429, "no_leader": 503, "unknown": 504, "internal": 500}
 
 
@@ -54,7 +57,8 @@ class Call(NamedTuple):
             payload += f',"traceparent":"{traceparent}"'
         if passing:
             payload += f',"pass":"{passing}"'
-        payload = _json.limited(f"{{{payload}}}", f"the payload of {kind}")
+        bytes_max = WORKFLOW_PAYLOAD_BYTES_MAX if "workflow" in self.spec.values else _json.VALUE_BYTES_MAX
+        payload = _json.limited(f"{{{payload}}}", f"the payload of {kind}", bytes_max)
         return f'{fields},"payload":{_json.dumps(payload)}'
 
 
