@@ -18,6 +18,7 @@ import type { Flow } from "./flow.js";
 import { Handle, type WaitOptions } from "./handle.js";
 import { Job } from "./job.js";
 import type { Json } from "./json.js";
+import type { Outbox } from "./outbox/outbox.js";
 import { RUNTIME, type Runtime } from "./runtime.js";
 import { documentOf, Group, Step } from "./steps.js";
 import { createTask, type Task } from "./task.js";
@@ -74,6 +75,7 @@ export class App {
   readonly #aroundHooks: AroundHook[] = [];
   #cluster: Cluster | undefined;
   #testing: TestBackend | undefined;
+  #outbox: Outbox | undefined;
 
   constructor(name: string, options: AppOptions = {}) {
     checkName("app name", name);
@@ -81,7 +83,7 @@ export class App {
     const { codec } = options;
     if (codec && (typeof codec.serialize !== "function" || typeof codec.deserialize !== "function"))
       throw new TypeError("codec must have the methods serialize and deserialize");
-    this.#client = { codec, backend: () => this.#backend(), headers: (kind) => this.#headers(kind) };
+    this.#client = { codec, backend: () => this.backend(), headers: (kind) => this.#headers(kind) };
     this.name = name;
     this.#options = { ...options };
   }
@@ -133,7 +135,7 @@ export class App {
   handle<R = unknown>(id: string): Handle<R> {
     if (!/^[0-9a-f]{32}$/.test(id))
       throw new TypeError(`invalid task ID ${JSON.stringify(id)}: expected 32 hexadecimal digits`);
-    return new Handle(this.#backend(), this.#client.codec, id);
+    return new Handle(this.backend(), this.#client.codec, id);
   }
 
   /** Waits until all tasks have finished. Returns the results in order, or rejects for the first task that did not succeed. */
@@ -202,13 +204,31 @@ export class App {
   }
 
   /** @internal */
+  attach(outbox: Outbox): void {
+    if (this.#outbox) throw new Error(`the app ${this.name} already has an outbox`);
+    this.#outbox = outbox;
+    this.#cluster = undefined;
+  }
+
+  /** @internal */
+  backend(): Backend {
+    rejectInWorkflow();
+    if (this.#testing) return this.#testing;
+    if (this.#cluster) return this.#cluster;
+    const settings = resolveSettings(this.#options);
+    return (this.#cluster = new Cluster(settings, this.#outbox?.router(settings)));
+  }
+
+  /** @internal */
   [RUNTIME](): Runtime {
     return {
+      outbox: this.#outbox,
       describe: () => ({
         kinds: [...this.#definitions.keys()],
         queues: Object.fromEntries(Array.from(this.#definitions, ([kind, { queue }]) => [kind, queue])),
         atMostOnce: [...this.#definitions].flatMap(([kind, { onLost }]) => (onLost === "fail" ? kind : [])),
         captureLogs: this.#options.captureLogs,
+        hasOutbox: this.#outbox !== undefined,
         schedules: Array.from(this.#schedules, ([name, body]) => [name, body()]),
         settings: resolveSettings(this.#options),
       }),
@@ -274,11 +294,6 @@ export class App {
     }
     const entries = Object.entries(headers).filter(([, value]) => value !== undefined);
     return entries.length > 0 ? Object.fromEntries(entries) : undefined;
-  }
-
-  #backend(): Backend {
-    rejectInWorkflow();
-    return this.#testing ?? (this.#cluster ??= new Cluster(resolveSettings(this.#options)));
   }
 }
 

@@ -6,7 +6,9 @@ import { readFileSync } from "node:fs";
 import { messageOf } from "./errors.js";
 import { type Invocation, parseArguments, USAGE } from "./worker/arguments.js";
 import { withDevNode } from "./worker/dev.js";
+import { preload } from "./worker/load.js";
 import { setLevel } from "./worker/log.js";
+import { relay, runOutboxCommand } from "./worker/outbox-commands.js";
 import { supervise } from "./worker/supervisor.js";
 import { watchTerminal } from "./worker/terminal.js";
 
@@ -17,6 +19,12 @@ async function run(invocation: Invocation): Promise<void> {
       version: string;
     };
     return console.log(`taskd-worker ${version}`);
+  }
+  if (invocation.command === "outbox") {
+    await preload(invocation.imports);
+    const output = await runOutboxCommand(invocation.outbox);
+    // Writes to a pipe can be asynchronous.
+    return new Promise((resolve) => process.stdout.write(`${output}\n`, () => resolve()));
   }
   if (process.platform === "win32") throw new Error("workers require Linux or macOS: use WSL or a container");
   setLevel(invocation.level);
@@ -31,6 +39,10 @@ async function run(invocation: Invocation): Promise<void> {
       // npm and tsx forward the signal that the terminal has already sent to the whole process group.
       (performance.now() - firstSignalAt > 200 ? hurry : drain).abort();
     });
+  }
+  if (invocation.command === "relay") {
+    await preload(invocation.imports);
+    return relay(invocation.target, invocation.name, drain.signal);
   }
   const reloads = new EventTarget();
   const isTerminalClosed = watchTerminal();

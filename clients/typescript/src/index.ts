@@ -18,6 +18,7 @@ export type { Job } from "./job.js";
 export type { Json } from "./json.js";
 export type { Duration } from "./time.js";
 export type { TaskOptions } from "./options.js";
+export { Outbox, type OutboxOptions } from "./outbox/outbox.js";
 export { chain, group, type Group, type Step } from "./steps.js";
 export type { Task } from "./task.js";
 export type { SubmittedTask, Testing } from "./testing.js";

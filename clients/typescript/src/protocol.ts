@@ -147,6 +147,8 @@ export interface TaskDocument {
   unique?: string;
   debounce?: string;
   at?: string;
+  delay?: string;
+  fair?: string;
   on_failure_kind?: string;
   workflow?: true;
   run_timeout?: string;

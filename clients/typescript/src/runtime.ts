@@ -2,6 +2,7 @@
 
 import type { Settings } from "./client/settings.js";
 import type { Controls } from "./execute.js";
+import type { Outbox } from "./outbox/outbox.js";
 import type { Outcome, Start } from "./protocol.js";
 
 /** A registered symbol, because the application and the command can load separate copies of this package. */
@@ -15,12 +16,14 @@ export interface Description {
   /** The kinds that are defined with `onLost: "fail"`. */
   atMostOnce?: string[];
   captureLogs?: boolean;
+  hasOutbox?: boolean;
   schedules: [name: string, body: object][];
   settings: Settings;
 }
 
 /** The optional members, here and in `Description`, are missing if the application has loaded version 0.3. */
 export interface Runtime {
+  outbox?: Outbox | undefined;
   describe(): Description;
   /** Replaces the app's URL and removes its token. */
   redirect(url: string): void;

@@ -155,6 +155,10 @@ export class TestBackend implements Backend, Testing {
     return ids;
   }
 
+  defer(task: Submission): string {
+    return this.#store(task, []).task.id;
+  }
+
   async startRun(job: string): Promise<string> {
     throw new Error(`cannot start job ${job} in test mode: only a cluster can run jobs`);
   }

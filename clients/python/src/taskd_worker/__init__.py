@@ -18,6 +18,7 @@ from ._graph import Group, Step, chain, group
 from ._handle import Handle, Status
 from ._handler import Failure
 from ._job import Job
+from ._outbox import Outbox
 from ._task import Task
 from ._testing import Testing
 
@@ -35,6 +36,7 @@ __all__ = [
     "Interrupted",
     "Job",
     "Origin",
+    "Outbox",
     "Pending",
     "RequestError",
     "ResultExpired",

@@ -30,6 +30,7 @@ from ._workflow import Workflow
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from ._outbox import Outbox
     from ._task import AsyncTask
 
 P = ParamSpec("P")
@@ -83,6 +84,7 @@ class App:
         settings = Settings(url, token, None if ca_file is None else os.fspath(ca_file))
         self._client = Client(settings, seconds(request_timeout, "request_timeout"))
         self._transport: Transport = self._client
+        self._outbox: Outbox | None = None
         self._typed = typed
         self._qualified_names = qualified_names
         self._capture_logs = capture_logs

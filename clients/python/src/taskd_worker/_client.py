@@ -44,13 +44,26 @@ class Client(Transport):
     def __init__(self, settings: Settings, timeout: float) -> None:
         self.settings = settings
         self.timeout = timeout
+        self.router: Transport | None = None
+        """Receives all requests, if the app has an outbox."""
         self._endpoints: list[Endpoint] = []
         self._preferred = 0
         self._pid = os.getpid()
         self._idle: list[Connection] = []
         self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
 
+    @property
+    def direct(self) -> Transport:
+        """The transport that bypasses `router`."""
+        return _Direct(self)
+
     def request(self, request: Request) -> dict[str, Any]:
+        return self.router.request(request) if self.router else self._request(request)
+
+    async def arequest(self, request: Request) -> dict[str, Any]:
+        return await (self.router.arequest(request) if self.router else self._arequest(request))
+
+    def _request(self, request: Request) -> dict[str, Any]:
         tries = _Tries(self, request)
         while True:
             endpoint, deadline = self._endpoint(), tries.deadline()
@@ -66,7 +79,7 @@ class Client(Transport):
                 return result
             time.sleep(result)
 
-    async def arequest(self, request: Request) -> dict[str, Any]:
+    async def _arequest(self, request: Request) -> dict[str, Any]:
         # The timeout includes the time in this queue, so that an outage fails all requests together.
         tries = _Tries(self, request)
         async with self._limit(request):
@@ -166,6 +179,17 @@ class Client(Transport):
             return response
         finally:
             self._release(connection, response)
+
+
+class _Direct(Transport):
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def request(self, request: Request) -> dict[str, Any]:
+        return self._client._request(request)
+
+    async def arequest(self, request: Request) -> dict[str, Any]:
+        return await self._client._arequest(request)
 
 
 class _Tries:

@@ -142,6 +142,9 @@ class _LocalTransport(Transport):
             await asyncio.sleep(_POLL_SECONDS)
         return response
 
+    def defer(self, request: Request) -> dict[str, Any]:
+        return self._respond(request)
+
     def drain(self, wake: bool = True) -> None:
         for awaitable in self._startup():
             self._block_on(awaitable)

@@ -59,6 +59,10 @@ class Transport(ABC):
     async def arequest(self, request: Request) -> dict[str, Any]:
         """Returns the body of the response, or raises `RequestError`."""
 
+    def defer(self, request: Request) -> dict[str, Any]:
+        """Like `request`, but test mode does not run a submitted task yet."""
+        return self.request(request)
+
     def run(self, operation: Operation[T]) -> T:
         reject_in_workflow()
         try:

@@ -2,7 +2,7 @@ import type { Backend } from "../backend.js";
 import { RequestError, ResultExpired } from "../errors.js";
 import type { Status } from "../handle.js";
 import type { NewRun, Submission, TaskResult } from "../protocol.js";
-import { Connection } from "./connection.js";
+import { type Caller, Connection } from "./connection.js";
 import type { Settings } from "./settings.js";
 import { Submitter } from "./submitter.js";
 import { Waiter } from "./waiter.js";
@@ -15,12 +15,12 @@ interface TaskView {
 
 /** The backend that uses a cluster's HTTP API. */
 export class Cluster implements Backend {
-  readonly #connection: Connection;
+  readonly #connection: Caller;
   readonly #submitter: Submitter;
   readonly #waiter: Waiter;
 
-  constructor(settings: Settings) {
-    this.#connection = new Connection(settings);
+  constructor(settings: Settings, connection: Caller = new Connection(settings)) {
+    this.#connection = connection;
     this.#submitter = new Submitter(this.#connection, settings.requestTimeoutMs);
     this.#waiter = new Waiter(this.#connection);
   }

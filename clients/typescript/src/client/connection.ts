@@ -39,6 +39,9 @@ export interface Request {
   signal?: AbortSignal;
 }
 
+/** A `Connection`, or the router of an outbox. */
+export type Caller = Pick<Connection, "call">;
+
 /** Returns true if the request may succeed when it is repeated. */
 export function isTransient({ status }: RequestError): boolean {
   return status === undefined || status === 408 || status === 429 || status >= 500;
@@ -60,16 +63,16 @@ export class Connection {
   }
 
   /** Sends a request that is safe to repeat, and retries it on all nodes in turn until the request timeout expires. */
-  async call<T>(request: Request): Promise<T> {
+  async call<T>(request: Request, timeoutMs = this.#timeoutMs): Promise<T> {
     const { waitMs = 0, signal } = request;
     const start = performance.now();
-    let deadline = start + this.#timeoutMs;
+    let deadline = start + timeoutMs;
     for (let failures = 1; ; failures++) {
       const sent = performance.now();
       try {
         return await this.send<T>(
           request,
-          Math.min(deadline - sent, Math.max(RESPONSE_TIMEOUT_MS, this.#timeoutMs / 3)),
+          Math.min(deadline - sent, Math.max(RESPONSE_TIMEOUT_MS, timeoutMs / 3)),
         );
       } catch (error) {
         if (!(error instanceof RequestError && isTransient(error)) || signal?.aborted) throw error;

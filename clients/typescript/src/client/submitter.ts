@@ -4,7 +4,7 @@ import { checkMembers } from "../backend.js";
 import { detached } from "../context.js";
 import { messageOf, RequestError } from "../errors.js";
 import type { Submission } from "../protocol.js";
-import { type Connection, isTransient } from "./connection.js";
+import { type Caller, isTransient } from "./connection.js";
 
 /** The node's limit on the tasks in a request, including those that it adds for long lists of dependencies. */
 const BATCH_TASKS_MAX = 1000;
@@ -36,12 +36,12 @@ interface Queued {
 }
 
 export class Submitter {
-  readonly #connection: Connection;
+  readonly #connection: Caller;
   readonly #timeoutMs: number;
   #queue: Queued[] = [];
   #requests = 0;
 
-  constructor(connection: Connection, timeoutMs: number) {
+  constructor(connection: Caller, timeoutMs: number) {
     this.#connection = connection;
     this.#timeoutMs = timeoutMs;
   }

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { unknownTask } from "../backend.js";
 import { detached } from "../context.js";
 import type { TaskResult } from "../protocol.js";
-import type { Connection } from "./connection.js";
+import type { Caller } from "./connection.js";
 
 /** The protocol's limits. */
 const IDS_MAX = 1000;
@@ -26,7 +26,7 @@ interface Poll {
 }
 
 export class Waiter {
-  readonly #connection: Connection;
+  readonly #connection: Caller;
   readonly #listeners = new Map<string, Set<Listener>>();
   /** The tasks that have listeners but are in no request, oldest first. */
   readonly #unpolled = new Set<string>();
@@ -34,7 +34,7 @@ export class Waiter {
   #isScheduled = false;
   #retry: NodeJS.Timeout | undefined;
 
-  constructor(connection: Connection) {
+  constructor(connection: Caller) {
     this.#connection = connection;
   }
 

@@ -4,10 +4,19 @@ import { parseArgs } from "node:util";
 import { SLOTS_MAX } from "../protocol.js";
 import { milliseconds } from "../time.js";
 import { type Level, LEVELS } from "./log.js";
+import type { OutboxCommand } from "./outbox-commands.js";
 import type { WorkerOptions } from "./supervisor.js";
 
 export const USAGE = `Usage: taskd-worker run FILE[:EXPORT] [OPTIONS]   Run a worker for the app that FILE exports
        taskd-worker dev FILE[:EXPORT] [OPTIONS]   Also start a private node, with its state in .taskd
+       taskd-worker relay FILE[:EXPORT] [--name NAME]
+                                                  Run only the relay of the app's outbox
+       taskd-worker outbox schema                 Print the SQL that creates the outbox's tables
+       taskd-worker outbox status FILE[:EXPORT]   Show the relay, its lag and the number of rows
+       taskd-worker outbox cancel FILE[:EXPORT] [--kind KIND] [--all | --invalid]
+                                                  Cancel the pending or the invalid rows
+       taskd-worker outbox resend FILE[:EXPORT] [--kind KIND] (--since DURATION | --invalid)
+                                                  Submit recently sent or invalid rows again
 
 Options:
   --processes N                Number of handler processes [default: 1]
@@ -20,6 +29,7 @@ Options:
   --label KEY=VALUE            Label that tasks can require; repeatable
   --shutdown-timeout DURATION  Time that tasks have to finish after SIGTERM or SIGINT [default: 25s]
   --kill-grace DURATION        Time between aborting a handler's signal and killing its process [default: 2s]
+  --no-relay                   Leave the app's outbox to other relays
   --import MODULE              Module that handler processes load first, such as tsx; repeatable
   --log-level LEVEL            debug, info, warning or error [default: info]
   --port PORT                  Port of the web UI, for dev only [default: a free port]
@@ -32,6 +42,8 @@ Environment: TASKD_URL, TASKD_BEARER, TASKD_CA_FILE; for dev, TASKD_BIN
 export type Invocation =
   | { command: "help" }
   | { command: "version" }
+  | { command: "outbox"; outbox: OutboxCommand; imports: string[] }
+  | { command: "relay"; target: string; name: string; level: Level; imports: string[] }
   | { command: "run" | "dev"; worker: WorkerOptions; level: Level; port: number };
 
 /** Parses the command line. Throws an error with a message for the user. */
@@ -52,6 +64,11 @@ export function parseArguments(args: string[]): Invocation {
       import: { type: "string", multiple: true, default: [] },
       "log-level": { type: "string", default: "info" },
       port: { type: "string" },
+      "no-relay": { type: "boolean", default: false },
+      kind: { type: "string" },
+      since: { type: "string" },
+      all: { type: "boolean" },
+      invalid: { type: "boolean" },
       help: { type: "boolean", short: "h" },
       version: { type: "boolean" },
     },
@@ -59,12 +76,18 @@ export function parseArguments(args: string[]): Invocation {
   if (values.help) return { command: "help" };
   if (values.version) return { command: "version" };
   const [command, target, extra] = positionals;
-  if (command !== "run" && command !== "dev") throw new Error("expected the command run or dev");
+  if (command === "outbox")
+    return { command, outbox: outboxCommand(positionals.slice(1), values), imports: values.import };
+  if (command !== "run" && command !== "dev" && command !== "relay")
+    throw new Error("expected the command run, dev, relay or outbox");
+  if ((values.kind ?? values.since ?? values.all ?? values.invalid) !== undefined)
+    throw new Error("--kind, --since, --all and --invalid apply only to outbox");
   if (target === undefined || extra !== undefined)
     throw new Error(`expected one file, as in: taskd-worker ${command} ./shop.js`);
-  if (command === "run" && values.port !== undefined) throw new Error("--port applies only to dev");
+  if (command !== "dev" && values.port !== undefined) throw new Error("--port applies only to dev");
   const level = LEVELS.find((name) => name === values["log-level"]);
   if (!level) throw new Error(`--log-level: expected one of ${LEVELS.join(", ")}`);
+  if (command === "relay") return { command, target, name: values.name, level, imports: values.import };
   const processes = integer("--processes", values.processes, SLOTS_MAX);
   const concurrency = integer("--concurrency", values.concurrency, SLOTS_MAX);
   if (processes * concurrency > SLOTS_MAX)
@@ -79,6 +102,7 @@ export function parseArguments(args: string[]): Invocation {
       tasks === undefined ? Infinity : integer("--max-tasks-per-process", tasks, Number.MAX_SAFE_INTEGER),
     memoryBytesMax: memory === undefined ? Infinity : size("--max-memory-per-process", memory),
     name: values.name,
+    relay: !values["no-relay"],
     labels: Object.fromEntries(values.label.map(label)),
     shutdownTimeoutMs: milliseconds(values["shutdown-timeout"], "--shutdown-timeout"),
     killGraceMs: milliseconds(values["kill-grace"], "--kill-grace"),
@@ -89,6 +113,29 @@ export function parseArguments(args: string[]): Invocation {
     worker,
     level,
     port: values.port === undefined ? 0 : integer("--port", values.port, 65_535),
+  };
+}
+
+function outboxCommand(
+  [word, target = "", extra]: string[],
+  { kind, since, all, invalid = false }: { kind?: string; since?: string; all?: boolean; invalid?: boolean },
+): OutboxCommand {
+  const action = (["schema", "status", "cancel", "resend"] as const).find((name) => name === word);
+  if (!action) throw new Error("expected outbox schema, status, cancel or resend");
+  if ((action === "schema") !== (target === "") || extra !== undefined)
+    throw new Error(
+      action === "schema" ? "outbox schema takes no file" : `expected one file after outbox ${action}`,
+    );
+  if (action === "cancel" && (since !== undefined || (all && invalid) || !(kind || all || invalid)))
+    throw new Error("select the rows with --kind, --invalid or --all");
+  if (action === "resend" && (all || invalid === (since !== undefined)))
+    throw new Error("select the rows with either --since or --invalid");
+  return {
+    action,
+    target,
+    kind,
+    invalid,
+    sinceMs: since === undefined ? undefined : milliseconds(since, "--since"),
   };
 }
 

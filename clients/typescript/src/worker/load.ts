@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { createRequire } from "node:module";
 import { resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 
@@ -35,6 +36,13 @@ export async function loadApp(target: string): Promise<Runtime> {
     );
   if (others.length > 0) throw new LoadError(`it exports several apps: select one with ${file}:EXPORT`);
   return app[RUNTIME]();
+}
+
+/** Imports modules into this process, like Node's option `--import`. */
+export async function preload(modules: string[]): Promise<void> {
+  const require = createRequire(resolve("index.js"));
+  for (const module of modules)
+    await import(URL.canParse(module) ? module : pathToFileURL(require.resolve(module)).href);
 }
 
 function isApp(value: unknown): value is AppLike {

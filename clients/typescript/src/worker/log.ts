@@ -11,6 +11,10 @@ export function setLevel(level: Level): void {
   threshold = LEVELS.indexOf(level);
 }
 
+export function level(): Level {
+  return LEVELS[threshold] as Level;
+}
+
 export function isLogged(level: Level): boolean {
   return LEVELS.indexOf(level) >= threshold;
 }

@@ -9,6 +9,7 @@ import { startTimer } from "../time.js";
 import { log } from "./log.js";
 import { Pool } from "./pool.js";
 import type { PoolOptions } from "./processes.js";
+import { superviseRelay } from "./relaying.js";
 import { Session } from "./session.js";
 
 /** The time for reporting the last ends. With the default timeouts, the worker exits within the 30 s that Kubernetes allows. */
@@ -20,6 +21,8 @@ export interface WorkerOptions extends PoolOptions {
   labels: Record<string, string>;
   /** The queues to serve, or none for all. */
   queues: string[];
+  /** True if the worker relays the app's outbox. */
+  relay: boolean;
 }
 
 /** The requests that signals make. */
@@ -66,6 +69,16 @@ async function serve(
   const shown = kinds.length > 8 ? `${kinds.length} kinds` : kinds.join(", ");
   log("info", `running ${shown} with ${processes} × ${concurrency} slots`);
 
+  let relay = new AbortController();
+  let relayed = Promise.resolve();
+  const replaceRelay = ({ hasOutbox }: Description): void => {
+    relay.abort();
+    const { signal } = (relay = new AbortController());
+    if (hasOutbox && options.relay && !signals.drain.aborted)
+      relayed = relayed.then(() => superviseRelay(options, signal));
+  };
+  replaceRelay(description);
+
   const timers: (() => void)[] = [];
   const release = (): void => {
     pool.stopAll("released");
@@ -73,6 +86,7 @@ async function serve(
   };
   const leave = (): void => {
     log("info", `shutting down; unfinished tasks: ${session.unfinished}`);
+    relay.abort();
     pool.drain();
     session.leave();
   };
@@ -98,6 +112,7 @@ async function serve(
   let declared = declare(connection, description.schedules, done.signal, onProblem);
   const onReloaded = (next: Description): void => {
     log("info", `reloaded ${options.target}`);
+    replaceRelay(next);
     done.abort();
     done = new AbortController();
     declared = declare(connection, next.schedules, done.signal, onProblem);
@@ -116,7 +131,8 @@ async function serve(
   } finally {
     for (const cancel of timers) cancel();
     done.abort();
-    await declared;
+    relay.abort();
+    await Promise.all([declared, relayed]);
   }
 }
 

@@ -17,8 +17,7 @@ from typing import Any, NoReturn
 
 from .._app import App
 from .._endpoints import Settings
-from .._log import logger
-from . import channel, fork_parent, guard, incidents, loading, logs, offloading
+from . import channel, fork_parent, guard, incidents, loading, offloading
 from .children import Children
 from .executor import Executor
 from .process_executor import ProcessExecutor
@@ -37,7 +36,8 @@ def main(config: dict[str, Any], descriptors: list[int]) -> None:
         faulthandler.enable(dump, all_threads=False)
     offloading.install()
     with _reporting_errors(sock):
-        app, settings = _load(config)
+        app = loading.load(config)
+        settings = loading.configure(app, config)
     if config["pool"] == "thread":
         _serve(ThreadExecutor(app, config, sock, children), app, settings, config, sock)
     elif forked := fork_parent.serve(sock):
@@ -115,34 +115,6 @@ def _reporting_errors(sock: socket.socket) -> Iterator[None]:
     except BaseException as error:  # noqa: BLE001 - the supervisor reports it
         sock.sendall(channel.encode("error", _describe(error)))
         os._exit(1)
-
-
-def _load(config: dict[str, Any]) -> tuple[App, Settings]:
-    app = loading.load(config)
-    _configure_logging(config)
-    client = app._client
-    if config["dev_url"]:
-        if client.settings.url:
-            logs.log.warning("the app sets its own URL, so other processes will not use the development node")
-        client.reconfigure(Settings(config["dev_url"], "", None))
-    try:
-        settings = client.settings.resolved()
-        settings.endpoints()
-    except ValueError as error:
-        raise loading.LoadError(str(error)) from None
-    return app, settings
-
-
-def _configure_logging(config: dict[str, Any]) -> None:
-    """Logs to standard error, unless the application has configured logging."""
-    logger().setLevel(config["log_level"])
-    if not config["django"]:
-        logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
-    elif not logs.log.hasHandlers():
-        # A root handler would repeat the messages that Django's own handlers print.
-        handler = logging.StreamHandler()
-        handler.setFormatter(logging.Formatter(logs.FORMAT))
-        logs.log.addHandler(handler)
 
 
 def _describe(error: BaseException) -> str:

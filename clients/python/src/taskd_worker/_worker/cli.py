@@ -10,10 +10,11 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from typing import Any
 
 from .. import __version__, _json
 from .._duration import seconds
-from . import logs
+from . import logs, outbox_commands
 from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
@@ -25,10 +26,16 @@ _NAME_BYTES_MAX = 256
 def main(argv: Sequence[str] | None = None) -> int:
     parser = _parser()
     args = parser.parse_args(argv)
+    if getattr(args, "action", None) == "schema":
+        return outbox_commands.run(args, "")
     if (args.target is None) == (args.django is None):
         parser.error("specify either MODULE:APP or --django SETTINGS")
     if args.target and args.backend:
         parser.error("--backend requires --django")
+    if getattr(args, "action", None) == "cancel" and not (args.kind or args.invalid or args.all):
+        parser.error("select the rows with --kind, --invalid or --all")
+    if args.command in ("relay", "outbox"):
+        return outbox_commands.run(args, _name(args))
     if args.pool == "process" and args.processes != 1:
         parser.error("with --pool process, set the number of processes with --concurrency")
     if args.processes * args.concurrency > _SLOTS_MAX:
@@ -76,9 +83,13 @@ def _run(args: argparse.Namespace) -> int:
             "log_level": args.log_level.upper(),
             "dev_url": node.url if node else None,
         }
-        name = _json.truncated(args.name or socket.gethostname(), _NAME_BYTES_MAX)
-        config = Config(processes, name, dict(args.label), args.shutdown_timeout, args.kill_grace, child)
+        timeouts = args.shutdown_timeout, args.kill_grace
+        config = Config(processes, _name(args), dict(args.label), *timeouts, child, not args.no_relay)
         return Supervisor(config, node.process if node else None).run()
+
+
+def _name(args: argparse.Namespace) -> str:
+    return _json.truncated(getattr(args, "name", None) or socket.gethostname(), _NAME_BYTES_MAX)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -88,7 +99,9 @@ def _parser() -> argparse.ArgumentParser:
     environment = "The cluster is configured with TASKD_URL, TASKD_BEARER and TASKD_CA_FILE."
     run = commands.add_parser("run", help="run a worker", epilog=environment)
     dev = commands.add_parser("dev", help="run a worker and a private node, with its state in .taskd")
-    for command in (run, dev):
+    relay = commands.add_parser("relay", help="run only the relay of the app's outbox", epilog=environment)
+    relay.add_argument("--name", help="name of the relay (default: the host name)")
+    for command in (run, dev, relay, *_outbox_parsers(commands)):
         add = command.add_argument
         add("target", nargs="?", type=_target, metavar="MODULE:APP", help="the app, such as shop:app")
         add(
@@ -97,6 +110,9 @@ def _parser() -> argparse.ArgumentParser:
             help="run the tasks of the Django project with this settings module",
         )
         add("--backend", metavar="ALIAS", help="entry of Django's TASKS setting (default: default)")
+        add("--log-level", choices=["debug", "info", "warning", "error"], type=str.lower, default="info")
+    for command in (run, dev):
+        add = command.add_argument
         add(
             "--queue",
             metavar="NAME",
@@ -154,9 +170,29 @@ def _parser() -> argparse.ArgumentParser:
             default=2.0,
             help="time that a handler has to stop before its process is killed (default: 2s)",
         )
-        add("--log-level", choices=["debug", "info", "warning", "error"], type=str.lower, default="info")
+        add("--no-relay", action="store_true", help="leave the app's outbox to other relays")
     dev.add_argument("--port", type=_integer(0, 65535), default=0, help="port of the web UI (default: any)")
     return parser
+
+
+def _outbox_parsers(commands: Any) -> list[argparse.ArgumentParser]:
+    """Adds the command `outbox`, and returns those of its subcommands that take an app."""
+    outbox = commands.add_parser("outbox", help="inspect or change the rows of the app's outbox")
+    actions = outbox.add_subparsers(dest="action", required=True)
+    schema = actions.add_parser("schema", help="print the SQL that creates the tables")
+    schema.add_argument("--sqlite", action="store_true", help="for SQLite instead of PostgreSQL")
+    status = actions.add_parser("status", help="show the relay, its lag and the number of rows")
+    cancel = actions.add_parser("cancel", help="cancel rows that have not been submitted")
+    rows = cancel.add_mutually_exclusive_group()
+    rows.add_argument("--all", action="store_true", help="the pending rows of all kinds")
+    rows.add_argument("--invalid", action="store_true", help="the invalid rows instead of the pending ones")
+    resend = actions.add_parser("resend", help="submit rows again")
+    rows = resend.add_mutually_exclusive_group(required=True)
+    rows.add_argument("--since", metavar="DURATION", type=_duration, help="the rows sent within this time")
+    rows.add_argument("--invalid", action="store_true", help="the invalid rows")
+    for action in (cancel, resend):
+        action.add_argument("--kind", help="only the rows of this kind")
+    return [status, cancel, resend]
 
 
 def _target(text: str) -> str:

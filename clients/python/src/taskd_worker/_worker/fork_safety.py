@@ -81,6 +81,7 @@ def _close_connections() -> None:
         ("httpcore", "ConnectionPool", lambda pool: pool.close()),
         ("redis", "ConnectionPool", lambda pool: pool.disconnect()),
         ("taskd_worker._client", "Client", lambda client: client.discard_idle()),
+        ("taskd_worker._outbox.database", "Database", lambda database: database.disconnect()),
     ]
     for module, name, close in closers:
         for instance in _instances(module, name):

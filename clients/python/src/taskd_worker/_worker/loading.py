@@ -1,12 +1,16 @@
 """Imports the application in a handler process."""
 
 import importlib
+import logging
 import os
 import sys
 from typing import Any
 
 from .._app import App
-from . import origin
+from .._endpoints import Settings
+from .._log import logger
+from .._outbox import Outbox
+from . import logs, origin
 
 # The limit of the worker protocol.
 _KINDS_MAX = 1024
@@ -17,8 +21,6 @@ class LoadError(Exception):
 
 
 def load(config: dict[str, Any]) -> App:
-    if os.getcwd() not in sys.path:
-        sys.path.insert(0, os.getcwd())
     app = _django_app(config) if config["django"] else _named_app(config["target"])
     if not 0 < len(app._tasks) <= _KINDS_MAX:
         raise LoadError(
@@ -32,6 +34,42 @@ def load(config: dict[str, Any]) -> App:
     return app
 
 
+def load_outbox(config: dict[str, Any]) -> tuple[Outbox, Settings]:
+    app = _django_app(config, runs_tasks=False) if config["django"] else _named_app(config["target"])
+    if app._outbox is None:
+        hint = "set the backend's option OUTBOX" if config["django"] else "its module must create an Outbox"
+        raise LoadError(f"the app {app.name} has no outbox: {hint}")
+    return app._outbox, configure(app, config)
+
+
+def configure(app: App, config: dict[str, Any]) -> Settings:
+    """Sets up logging, and returns the connection settings."""
+    _configure_logging(config)
+    client = app._client
+    if config["dev_url"]:
+        if client.settings.url:
+            logs.log.warning("the app sets its own URL, so other processes will not use the development node")
+        client.reconfigure(Settings(config["dev_url"], "", None))
+    try:
+        settings = client.settings.resolved()
+        settings.endpoints()
+    except ValueError as error:
+        raise LoadError(str(error)) from None
+    return settings
+
+
+def _configure_logging(config: dict[str, Any]) -> None:
+    """Logs to standard error, unless the application has configured logging."""
+    logger().setLevel(config["log_level"])
+    if not config["django"]:
+        logging.basicConfig(format=logs.FORMAT, level=max(logs.log.level, logging.INFO))
+    elif not logs.log.hasHandlers():
+        # A root handler would repeat the messages that Django's own handlers print.
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter(logs.FORMAT))
+        logs.log.addHandler(handler)
+
+
 def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
     """Returns what the supervisor needs to know about the app."""
     try:
@@ -42,6 +80,7 @@ def describe(app: App, config: dict[str, Any]) -> dict[str, Any]:
         "kinds": kinds,
         "at_most_once": {kind for kind in kinds if app._tasks[kind]._spec.values.get("on_lost") == "fail"},
         "schedules": app._schedules,
+        "has_outbox": app._outbox is not None,
         "has_shutdown_hooks": bool(app._shutdown_hooks),
     }
 
@@ -67,20 +106,22 @@ def _named_app(target: str) -> App:
     return app
 
 
-def _django_app(config: dict[str, Any]) -> App:
+def _django_app(config: dict[str, Any], runs_tasks: bool = True) -> App:
     os.environ["DJANGO_SETTINGS_MODULE"] = config["django"]
     django = _import("django")
     _import(config["django"])
     django.setup()
-    from ..django._handler import worker_app
+    from ..django._handler import get_app, worker_app
 
     try:
-        return worker_app(config["backend"], config["queues"])
+        return worker_app(config["backend"], config["queues"]) if runs_tasks else get_app(config["backend"])
     except django.core.exceptions.ImproperlyConfigured as error:
         raise LoadError(str(error)) from None
 
 
 def _import(name: str) -> Any:
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError as error:

@@ -24,6 +24,7 @@ from .logs import log
 from .placement import Placement
 from .pool import Pool
 from .process import Process, Role, describe_exit
+from .relaying import RelayProcess
 from .schedules import Schedules
 from .session import Session
 
@@ -54,6 +55,8 @@ class Config:
     kill_grace: float
     child: dict[str, Any]
     """The configuration of the handler processes."""
+    relay: bool = True
+    """True if the worker relays the app's outbox."""
 
 
 class Supervisor:
@@ -67,6 +70,7 @@ class Supervisor:
         self._placement = Placement(self._session, self._pool)
         self._attempts = Attempts(self._session, self._pool, self._placement, config.kill_grace)
         self._schedules: Schedules | None = None
+        self._relay = RelayProcess(config.child, config.name)
         # Under `nohup`, the worker outlives its terminal.
         self._needs_terminal = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
         self._link: Link | None = None
@@ -77,6 +81,7 @@ class Supervisor:
         self._warn_at = math.inf
         self._warned = False
         self._failed = False
+        self._is_relay_outdated = False
 
     def run(self) -> int:
         """Runs the worker until it has shut down, and returns the exit code."""
@@ -110,6 +115,9 @@ class Supervisor:
         if session.leaving and not session.held and not session.ends:
             self._exit_at = min(self._exit_at, now + _LEAVE_SECONDS)
         deadline = min(self._attempts.advance(now), self._pool.advance(now), self._release_at, self._exit_at)
+        has_outbox = self._description.get("has_outbox", False)
+        self._relay.is_wanted = has_outbox and self._config.relay and not session.leaving
+        self._relay.advance(now)
         if self._schedules:
             session.set_problems(self._schedules.problems)
             if self._node and self._schedules.problems:
@@ -140,6 +148,7 @@ class Supervisor:
                 else:
                     log.info("reloading the app; running tasks finish in their old processes")
                     self._pool.reload()
+                    self._is_relay_outdated = True
         self._reap()
 
     def _shut_down(self, now: float) -> None:
@@ -174,6 +183,7 @@ class Supervisor:
                 self._node.returncode = code
                 self._fail(f"the development node {describe_exit(code)}; see .taskd/node.log")
             else:
+                self._relay.reaped(pid, code)
                 self._pool.reaped(pid, code)
 
     def _on_exit(self, process: Process, cause: str) -> None:
@@ -193,6 +203,10 @@ class Supervisor:
             self._attempts.on_message(message)
         elif process.role is Role.REGULAR and not process.outdated:
             description = self._description = message[1]
+            # The relay is replaced only after the new code has proved to load.
+            if self._is_relay_outdated and not (process.parent and process.parent.outdated):
+                self._is_relay_outdated = False
+                self._relay.stop()
             self._session.kinds = description["kinds"]
             self._placement.at_most_once = description["at_most_once"]
             if description["has_shutdown_hooks"]:
@@ -273,6 +287,7 @@ class Supervisor:
             log.warning("%d attempts were not reported; the cluster will consider them lost", unreported)
         if self._link:
             self._link.close()
+        self._relay.stop()
         pool = self._pool
         pool.stop_replacing()
         pool.exit_seconds = max(min(pool.exit_seconds, self._hooks_until - clock()), _EXIT_SECONDS)
@@ -288,6 +303,7 @@ class Supervisor:
                 self._poll(min(deadline, pool.advance(clock())))
             for process in [*pool.processes, *pool.parents]:
                 process.kill()
+        self._relay.close()
 
 
 def _has_terminal() -> bool:

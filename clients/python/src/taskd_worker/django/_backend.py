@@ -16,9 +16,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timezone
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.utils import timezone as django_timezone
 from django.utils.module_loading import autodiscover_modules
 
@@ -27,7 +29,9 @@ from .._app import TASK_ID, App
 from .._errors import RequestError
 from .._kinds import KIND
 from .._options import Spec
+from .._outbox import WINDOW, Outbox
 from .._transport import Operation, Request
+from . import _outbox
 from ._compat import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from ._definition import definition_of, overrides_of, signature_of
 from ._result import TaskResult, set_return_value
@@ -42,6 +46,8 @@ _OPTIONS = (
     "TASK_OPTIONS",
     "TYPED",
     "CAPTURE_LOGS",
+    "OUTBOX",
+    "OUTBOX_WINDOW",
 )
 
 # These options would make unrelated tasks of a queue replace each other, or are set by Django.
@@ -59,8 +65,14 @@ _STATUSES = {
     "succeeded": "SUCCESSFUL",
 }
 
+
 # Django creates a backend for each thread and coroutine. They share an app and its connections.
-_shared_app = functools.lru_cache(maxsize=32)(App)
+@functools.lru_cache(maxsize=32)
+def _shared_app(name: str, outbox: str | None, window: int, **options: Any) -> App:
+    app = App(name, **options)
+    if outbox is not None:
+        Outbox(app, functools.partial(_outbox.connect, outbox), window=window)
+    return app
 
 
 class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
@@ -82,15 +94,17 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         return result
 
     async def aenqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        result = await self._app()._transport.arun(self._enqueue(task, args, kwargs))
+        transport, operation = self._app()._transport, self._enqueue(task, args, kwargs)
+        result = await (sync_to_async(transport.run) if self._uses_outbox() else transport.arun)(operation)
         await signals.task_enqueued.asend(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> Any:
-        return self._app()._transport.run(self._get_result(result_id))
+        return self._app()._transport.run(self._get_result(result_id, self._unsent(result_id)))
 
     async def aget_result(self, result_id: str) -> Any:
-        return await self._app()._transport.arun(self._get_result(result_id))
+        unsent = await sync_to_async(self._unsent)(result_id) if self._uses_outbox() else None
+        return await self._app()._transport.arun(self._get_result(result_id, unsent))
 
     def check(self, **kwargs: Any) -> Iterator[Any]:
         """Validates the settings without contacting the cluster."""
@@ -105,6 +119,8 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         try:
             self._app()._client.settings.endpoints()
             self._default_spec("default", "check")
+            if self._app()._outbox:
+                _outbox.check(self.options["OUTBOX"])
         except (ImportError, ImproperlyConfigured, TypeError, ValueError) as error:
             yield checks.Error(f"{prefix}: {error}.", id="taskd.E003")
 
@@ -112,6 +128,8 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         get = self.options.get
         return _shared_app(
             get("NAME", "django"),
+            get("OUTBOX"),
+            get("OUTBOX_WINDOW", WINDOW),
             url=get("URL"),
             token=get("TOKEN"),
             ca_file=get("CA_FILE"),
@@ -119,6 +137,15 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
             typed=get("TYPED", False),
             capture_logs=get("CAPTURE_LOGS", False),
         )
+
+    def _uses_outbox(self) -> bool:
+        app = self._app()
+        return app._outbox is not None and app._transport is app._client
+
+    def _unsent(self, id: object) -> dict[str, Any] | None:
+        if self._uses_outbox() and isinstance(id, str) and TASK_ID.fullmatch(id):
+            return _outbox.unsent(self.options["OUTBOX"], id)
+        return None
 
     def _kind(self, queue: str) -> str:
         return f"{self.options.get('NAME', 'django')}.{queue}"
@@ -161,15 +188,19 @@ class TaskdBackend(BaseTaskBackend):  # type: ignore[misc]
         # The response has no time, and `get_result` must return the same value as this method.
         now_ms = time.time_ns() // 1_000_000
         payload = _json.dumps({"args": [path, *args], "kwargs": kwargs, "enqueued_ms": now_ms})[1:-1]
-        handle = yield from _submit.one(app._transport, _submit.Call(app, spec, fields, payload, False))
+        call = _submit.Call(app, spec, fields, payload, False)
+        if app._outbox and self._uses_outbox():
+            handle, _ = app._outbox._add(connections[self.options["OUTBOX"]], call)
+        else:
+            handle = yield from _submit.one(app._transport, call)
         return self._result(task, handle.id, "READY", args, kwargs, enqueued_at=from_ms(now_ms))
 
-    def _get_result(self, id: object) -> Operation[Any]:
+    def _get_result(self, id: object, unsent: dict[str, Any] | None) -> Operation[Any]:
         missing = exceptions.TaskResultDoesNotExist(id)
         if not isinstance(id, str) or not TASK_ID.fullmatch(id):
             raise missing
         try:
-            view = yield Request("GET", f"/v1/tasks/{id}")
+            view = unsent or (yield Request("GET", f"/v1/tasks/{id}"))
         except RequestError as error:
             if error.status == 404:
                 raise missing from error

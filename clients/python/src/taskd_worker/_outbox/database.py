@@ -1,0 +1,197 @@
+"""Runs statements on the outbox's own connections.
+
+Each statement is one message and one transaction. No session state or prepared statement is used, which suits
+PgBouncer, and a frozen process cannot hold a lock.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
+from contextlib import closing, suppress
+from typing import Any
+
+from .. import _json
+from .._errors import RequestError
+from .insertion import pyformat, render
+from .schema import Dialect
+
+Row = dict[str, Any]
+Statement = str | Mapping[Dialect, str]
+
+TIMEOUT_SECONDS = 10.0
+
+# Bounds the connections of a process, including those that hang.
+_CONNECTIONS_MAX = 4
+
+# The server must also give up, or statements that wait for a lock would accumulate there.
+_SETTINGS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {:.0f}; "
+
+# The statistics of a queue are always outdated, and a plan without the intended index reads the backlog.
+_USE_INDEXES = "".join(
+    f"SET LOCAL {name} = off; "
+    for name in ("enable_seqscan", "enable_bitmapscan", "enable_sort", "enable_hashjoin", "jit")
+)
+
+_MISSING_TABLE = re.compile(r'no such table: taskd_outbox|relation "taskd_outbox\w*" does not exist')
+
+
+class DatabaseError(RequestError):
+    """A statement failed or timed out. It may have taken effect."""
+
+
+def connector(url: str) -> Callable[[], Any]:
+    """Returns a function that opens a connection. The driver in a URL of SQLAlchemy is ignored."""
+    scheme, _, rest = url.partition("://")
+    name = scheme.partition("+")[0]
+    if name == "sqlite" and rest.startswith("/") and rest[1:] not in ("", ":memory:"):
+        path = os.path.abspath(rest[1:])
+        return lambda: importlib.import_module("sqlite3").connect(path)
+    if name not in ("postgresql", "postgres"):
+        raise ValueError("invalid database URL: expected postgresql://... or sqlite:///FILE")
+    return lambda: _psycopg().connect(f"postgresql://{rest}", connect_timeout=int(TIMEOUT_SECONDS))
+
+
+class Database:
+    """Can be shared between threads and forked processes."""
+
+    def __init__(self, connect: Callable[[], Any]) -> None:
+        self.name = "?"
+        """The address of the database, without credentials. It is known after the first statement."""
+        self.is_shared = True
+        """False for SQLite, whose relays take no lease."""
+        self._connect = connect
+        self._reset()
+
+    def run(self, statement: Statement, timeout: float = TIMEOUT_SECONDS, /, **values: object) -> list[Row]:
+        """Returns the rows of a statement, which must be safe to repeat. Raises `DatabaseError`.
+
+        A statement with a longer timeout than the default can scan the table.
+        """
+        if self._pid != os.getpid():
+            self._reset()
+        deadline, slots, sockets = time.monotonic() + timeout, self._slots, list[socket.socket]()
+        future: Future[list[Row]] = Future()
+
+        def work() -> None:
+            try:
+                future.set_result(self._run(statement, values, deadline, sockets))
+            except Exception as error:  # noqa: BLE001 - the application supplies the connection
+                future.set_exception(error)
+            finally:
+                slots.release()
+
+        # Drivers have no timeout for a server that has stopped responding.
+        if slots.acquire(timeout=timeout):
+            threading.Thread(target=work, name="taskd-outbox", daemon=True).start()
+        if not wait([future], max(deadline - time.monotonic(), 0)).done:
+            for sock in sockets:
+                with suppress(OSError):
+                    sock.shutdown(socket.SHUT_RDWR)
+            raise DatabaseError(
+                f"cannot use the outbox: no response from the database within {timeout:.3g} s"
+            )
+        if error := future.exception():
+            message = " ".join(str(error).partition("\nLINE ")[0].split()) or type(error).__name__
+            if _MISSING_TABLE.search(message):
+                message += "; create it with a migration or with create_table()"
+            raise DatabaseError(f"cannot use the outbox: {_json.truncated(message, 400)}") from error
+        return future.result()
+
+    def disconnect(self) -> None:
+        while self._pid == os.getpid() and (connection := self._take()):
+            connection.close()
+
+    def _reset(self) -> None:
+        # psycopg does not close a connection that another process has opened.
+        self._idle: list[Any] = []
+        self._slots = threading.Semaphore(_CONNECTIONS_MAX)
+        self._pid = os.getpid()
+
+    def _take(self) -> Any:
+        with suppress(IndexError):
+            return self._idle.pop()
+
+    def _run(
+        self,
+        statement: Statement,
+        values: Mapping[str, object],
+        deadline: float,
+        sockets: list[socket.socket],
+    ) -> list[Row]:
+        def text(dialect: Dialect) -> str:
+            return render(statement if isinstance(statement, str) else statement[dialect], dialect)
+
+        if connection := self._take():
+            try:
+                return self._execute(connection, text("postgresql"), values, deadline, sockets)
+            except _psycopg().Error as error:
+                # The connection may have been closed while it was idle.
+                if error.sqlstate and not error.sqlstate.startswith(("08", "57P")):
+                    raise
+        connection = self._connect()
+        # Python can be built without SQLite.
+        if (sqlite3 := sys.modules.get("sqlite3")) and isinstance(connection, sqlite3.Connection):
+            with closing(connection):
+                connection.isolation_level, connection.row_factory = None, sqlite3.Row
+                self.is_shared = False
+                self.name = os.path.basename(connection.execute("PRAGMA database_list").fetchone()["file"])
+                if (sql := text("sqlite")).startswith("BEGIN"):
+                    connection.executescript(sql)
+                    return []
+                return [dict(row) for row in connection.execute(sql, values)]
+        if not isinstance(connection, _psycopg().Connection):
+            raise TypeError(f"expected a new psycopg 3 or sqlite3 connection, but got {type(connection)}")
+        self.name = f"{connection.info.host}:{connection.info.port}/{connection.info.dbname}"
+        # This keeps the settings that the application's function has made.
+        connection.commit()
+        connection.autocommit, connection.prepare_threshold = True, None
+        return self._execute(connection, text("postgresql"), values, deadline, sockets)
+
+    def _execute(
+        self,
+        connection: Any,
+        sql: str,
+        values: Mapping[str, object],
+        deadline: float,
+        sockets: list[socket.socket],
+    ) -> list[Row]:
+        psycopg, remaining = _psycopg(), deadline - time.monotonic()
+        try:
+            if remaining <= 0:
+                raise TimeoutError
+            settings = _SETTINGS.format(max(remaining * 900, 1))
+            settings += _USE_INDEXES if remaining <= TIMEOUT_SECONDS else ""
+            # The duplicate cannot refer to another socket after the driver has closed its own descriptor.
+            with (
+                socket.socket(fileno=os.dup(connection.fileno())) as sock,
+                psycopg.ClientCursor(connection, row_factory=psycopg.rows.dict_row) as cursor,
+            ):
+                sock.setblocking(False)
+                sockets.append(sock)
+                cursor.execute(settings + pyformat(sql), values)
+                while cursor.nextset():
+                    pass
+                rows: list[Row] = cursor.fetchall() if cursor.description else []
+        except BaseException:
+            connection.close()
+            raise
+        if self._idle:
+            connection.close()
+        else:
+            self._idle.append(connection)
+        return rows
+
+
+def _psycopg() -> Any:
+    try:
+        return importlib.import_module("psycopg")
+    except ImportError as error:
+        raise ImportError(f"{error}: install taskd-worker[postgresql]") from None

@@ -1,0 +1,142 @@
+"""Submits rows under their own IDs, so that a repeated submission creates no second task."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from .. import _json, _waiting
+from .._client import Client
+from .._errors import RequestError
+from .._log import logger
+from .._transport import Request
+from .database import Row
+from .table import Table
+
+# Half of the limit for the payloads of one request. Every valid document is smaller.
+BATCH_BYTES_MAX = 2 * 1024 * 1024
+_BATCH_BYTES_MIN = 16 * 1024
+
+# By default, the cluster retains an ID for a day, or until 500,000 later tasks have been purged. A busy
+# cluster can reach that number within this time.
+_DOUBT_MS = 5 * 60 * 1000
+
+_IN_DOUBT = "an earlier submission was not confirmed, and the cluster may have purged its task since then"
+
+
+class _Task(NamedTuple):
+    row: Row
+    body: bytes
+
+
+class Rejection(NamedTuple):
+    """The reason why rows of a kind have to wait."""
+
+    message: str
+    is_denied: bool
+
+
+class Delivery:
+    def __init__(self, table: Table, client: Client, check: Callable[[], None] = lambda: None) -> None:
+        """`check` is called before each submission, and can raise an exception to prevent it."""
+        self._table = table
+        self._client = client
+        self._check = check
+        self._bytes_max = BATCH_BYTES_MAX
+
+    def deliver(self, ids: list[str]) -> tuple[int, dict[str, Rejection]]:
+        """Returns the number of rows that were pending, and the rejections by kind. Raises `RequestError`."""
+        rows = self._table.claim(ids, BATCH_BYTES_MAX) if ids else []
+        unknown = self._unknown([row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS])
+        tasks, errors = [], {}
+        for row in rows:
+            try:
+                tasks.append(_Task(row, _submission(row, in_doubt=row["id"] in unknown)))
+            except (ValueError, RecursionError) as error:
+                errors[row["id"]] = str(error)
+        self._mark_invalid(errors)
+        rejections: dict[str, Rejection] = {}
+        self._submit(tasks, rejections)
+        return len(rows), rejections
+
+    def _unknown(self, ids: list[str]) -> set[str]:
+        try:
+            found = self._client.direct.run(_waiting.outcomes(ids, None, wait=False)) if ids else {}
+        except RequestError as error:
+            # An unavailable archive must not stop the relay.
+            if error.status != 504:
+                raise
+            return set(ids)
+        return {id for id, outcome in found.items() if not outcome}
+
+    def _submit(self, tasks: list[_Task], rejections: dict[str, Rejection]) -> None:
+        size = sum(len(task.body) for task in tasks)
+        if len(tasks) == 1 or (tasks and size <= self._bytes_max):
+            self._check()
+            body = b'{"tasks":[%b]}' % b",".join(task.body for task in tasks)
+            try:
+                results = self._client.direct.request(Request("POST", "/v1/tasks", body)).get("tasks")
+            except RequestError as error:
+                if error.status in (None, 408, 413, 504):
+                    # A proxy or a slow link may pass smaller requests.
+                    self._bytes_max = max(min(size, self._bytes_max) // 2, _BATCH_BYTES_MIN)
+                if error.status not in (400, 403, 409, 413):
+                    raise
+                results = None
+                if len(tasks) == 1 or (error.status == 403 and len({t.row["kind"] for t in tasks}) == 1):
+                    code = "forbidden" if error.status == 403 else None
+                    results = [{"error": {"kind": "invalid", "code": code, "message": str(error)}}] * len(
+                        tasks
+                    )
+            else:
+                self._bytes_max = min(self._bytes_max + self._bytes_max // 16, BATCH_BYTES_MAX)
+                if not isinstance(results, list) or len(results) != len(tasks):
+                    raise RequestError("the response to a submission is not from a taskd node")
+            if results:
+                self._record(tasks, results, rejections)
+                return
+        # Bisection finds the row that fails the whole request.
+        for half in (tasks[: len(tasks) // 2], tasks[len(tasks) // 2 :]) if tasks else ():
+            self._submit(half, rejections)
+
+    def _record(self, tasks: list[_Task], results: list[Any], rejections: dict[str, Rejection]) -> None:
+        sent, invalid, absent = {}, {}, []
+        for (row, _), result in zip(tasks, results, strict=True):
+            if not (error := result.get("error")):
+                sent[row["id"]] = result["id"]
+                continue
+            is_denied = error.get("code") == "forbidden"
+            if error["kind"] in ("invalid", "conflict") and not is_denied:
+                invalid[row["id"]] = error["message"]
+                continue
+            rejections[row["kind"]] = Rejection(error["message"], is_denied)
+            if (is_denied or error["kind"] == "full") and not row["doubt_ms"]:
+                absent.append(row["id"])
+        self._table.mark_sent(sent)
+        self._table.unclaim(absent)
+        self._mark_invalid(invalid)
+
+    def _mark_invalid(self, errors: dict[str, str]) -> None:
+        errors = {id: _json.truncated(error.replace("\0", ""), 1024) for id, error in errors.items()}
+        self._table.mark_invalid(errors)
+        for id, error in list(errors.items())[:3]:
+            logger().error("outbox row %s is invalid: %s", id, error)
+
+
+def _submission(row: Row, in_doubt: bool) -> bytes:
+    """Raises `ValueError` if the row cannot be submitted."""
+    if row["document"] is None:
+        raise ValueError(f"the document is larger than {BATCH_BYTES_MAX} bytes")
+    task = json.loads(row["document"])
+    # Write access to the table must not be sufficient to run commands with the relay's token.
+    is_worker_task = isinstance(task, dict) and task.get("worker") is True and task.get("kind") == row["kind"]
+    if not is_worker_task or task.keys() & {"after", "ref", "job"}:
+        raise ValueError("the document is not a single worker task of the row's kind")
+    if in_doubt and task.get("on_lost") == "fail":
+        raise ValueError(f"{_IN_DOUBT}; on_lost forbids a second run")
+    if in_doubt:
+        logger().warning("task %s may run twice: %s", row["id"], _IN_DOUBT)
+    if "delay" in task:
+        task["delay"] = f"{max(round(-row['late_ms']), 0)}ms"
+    return _json.dumps({**task, "id": row["id"]}).encode()

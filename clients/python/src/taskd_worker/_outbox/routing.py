@@ -1,0 +1,185 @@
+"""Responds to the requests of handles whose tasks are still rows.
+
+The cluster is asked first, so the database has no effect on the handle of a task that the cluster knows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import time
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .. import _json
+from .._errors import RequestError
+from .._transport import Request, Transport
+from .database import TIMEOUT_SECONDS, Row
+from .delivery import Delivery
+from .table import PENDING, Table
+
+if TYPE_CHECKING:
+    from .._client import Client
+
+T = TypeVar("T")
+
+# Yields requests, blocking calls and pauses in seconds.
+_Route = Generator[Request | Callable[[], object] | float, Any, T]
+
+_TASK_PATH = re.compile(r"/v1/tasks/([0-9a-f]{32})(/cancel|/signals/.+)?")
+
+# The time for which the cluster is tried before the table is consulted.
+_QUICK_SECONDS = 1.0
+
+_POLL_SECONDS_MIN = 0.03
+_POLL_SECONDS_MAX = 2.0
+
+# The task state that represents each state of a row that has no task.
+_STATES = {"ready": "queued", "invalid": "failed"}
+
+
+def view_of(row: Row) -> dict[str, Any]:
+    """Describes a row like a task."""
+    view = {"id": row["id"], "state": _STATES.get(row["state"], row["state"]), "attempt_count": 0}
+    if row["state"] == "invalid":
+        view["error"] = {"message": f"the outbox could not submit the task: {row['error']}"}
+    elif row["state"] == "cancelled":
+        view["error"] = {"message": "the task was cancelled in the outbox"}
+    return view
+
+
+class Router(Transport):
+    def __init__(self, table: Table, client: Client) -> None:
+        self._table = table
+        self._client = client
+
+    def request(self, request: Request) -> dict[str, Any]:
+        route = self._route(request)
+        resume: Callable[[], Any] = partial(next, route)
+        while True:
+            try:
+                step = resume()
+            except StopIteration as stop:
+                return dict(stop.value)
+            try:
+                if isinstance(step, Request):
+                    resume = partial(route.send, self._client.direct.request(step))
+                else:
+                    resume = partial(route.send, (step if callable(step) else partial(time.sleep, step))())
+            except RequestError as error:
+                resume = partial(route.throw, error)
+
+    async def arequest(self, request: Request) -> dict[str, Any]:
+        route = self._route(request)
+        resume: Callable[[], Any] = partial(next, route)
+        while True:
+            try:
+                step = resume()
+            except StopIteration as stop:
+                return dict(stop.value)
+            try:
+                if isinstance(step, Request):
+                    resume = partial(route.send, await self._client.direct.arequest(step))
+                else:
+                    pending = asyncio.to_thread(step) if callable(step) else asyncio.sleep(step)
+                    resume = partial(route.send, await pending)
+            except RequestError as error:
+                resume = partial(route.throw, error)
+
+    def _route(self, request: Request) -> _Route[Any]:
+        if request.path == "/v1/tasks/wait":
+            return (yield from self._wait(request))
+        match = _TASK_PATH.fullmatch(request.path)
+        if not match or (request.method == "PUT" and not match[2]):
+            return (yield request)
+        id, action = match[1], match[2] or ""
+        for attempt in (request._replace(deadline=time.monotonic() + _QUICK_SECONDS), request):
+            try:
+                return (yield attempt)
+            except RequestError as error:
+                if error.status != 404 and (attempt is request or not _is_transient(error)):
+                    raise
+                if row := (yield from self._find([id], error.status == 404, None)).get(id):
+                    break
+                if error.status == 404:
+                    raise
+        assert row is not None
+        rejections = {}
+        if action and row["state"] in PENDING:
+            if action == "/cancel":
+                yield partial(self._table.cancel, id)
+            else:
+                # Only the cluster stores signals, so the row is submitted without waiting for its turn.
+                _, rejections = yield partial(Delivery(self._table, self._client).deliver, [id])
+            row = (yield from self._find([id], True, None)).get(id, row)
+        if row["state"] == "sent":
+            return (yield request._replace(path=f"/v1/tasks/{row['task_id']}{action}"))
+        if action in ("", "/cancel"):
+            return view_of(row)
+        if row["state"] not in PENDING:
+            raise RequestError(f"task {id} accepts no signals: its outbox row is {row['state']}", 409)
+        reason = next((rejection.message for rejection in rejections.values()), "its row is locked")
+        raise RequestError(f"cannot signal task {id}, which is still in the outbox: {reason}", 503)
+
+    def _wait(self, request: Request) -> _Route[Any]:
+        ids = json.loads(request.body)["ids"]
+        try:
+            response = yield request
+        except RequestError as error:
+            rows = (yield from self._find(ids, False, request.deadline)) if _is_transient(error) else {}
+            # The wait for a row that has no task yet continues during an outage.
+            finished = _finished(rows.values())
+            if finished or any(row["state"] in PENDING for row in rows.values()):
+                return {"tasks": finished, "unknown": []}
+            raise
+        if not (unknown := response.get("unknown")):
+            return response
+        rows = yield from self._find(unknown, True, request.deadline)
+        tasks = [*response["tasks"], *_finished(rows.values())]
+        unknown = [id for id in unknown if id not in rows]
+        # The IDs that the caller uses for each task. With `key` or `unique`, several rows can have one task.
+        names: dict[str, list[str]] = {}
+        for id in {*ids}.difference(unknown, (task["id"] for task in tasks)):
+            if id not in rows or rows[id]["state"] == "sent":
+                names.setdefault(rows[id]["task_id"] if id in rows else id, []).append(id)
+        # A row is polled more often as it becomes due, and less often the longer it has been waiting.
+        pauses = [abs(row["late_ms"]) / 4000 for row in rows.values() if row["state"] != "sent"]
+        pause = min(max(min(pauses), _POLL_SECONDS_MIN), _POLL_SECONDS_MAX) if pauses else request.wait
+        wait = 0.0 if tasks or unknown else min(pause, request.wait)
+        if request.deadline is not None:
+            wait = min(wait, max(request.deadline - time.monotonic(), 0))
+        if not names:
+            yield wait
+            return {"tasks": tasks, "unknown": unknown}
+        body = _json.dumps({"ids": list(names), "wait_ms": round(wait * 1000)}).encode()
+        response = yield request._replace(body=body, wait=wait)
+        tasks += [{**task, "id": id} for task in response["tasks"] for id in names[task["id"]]]
+        return {
+            "tasks": tasks,
+            "unknown": unknown + [id for task in response["unknown"] for id in names[task]],
+        }
+
+    def _find(self, ids: list[str], is_required: bool, deadline: float | None) -> _Route[dict[str, Row]]:
+        """Reads rows. Retries like a request if the table is required, and otherwise ignores an error."""
+        deadline = deadline or time.monotonic() + self._client.timeout
+        while True:
+            timeout = min(max(deadline - time.monotonic(), _QUICK_SECONDS), TIMEOUT_SECONDS)
+            try:
+                rows: dict[str, Row] = yield partial(self._table.find, ids, timeout)
+                return rows
+            except RequestError:
+                if not is_required:
+                    return {}
+                if time.monotonic() >= deadline:
+                    raise
+            yield min(_QUICK_SECONDS / 2, max(deadline - time.monotonic(), 0))
+
+
+def _finished(rows: Iterable[Row]) -> list[dict[str, Any]]:
+    return [view_of(row) for row in rows if row["state"] in ("cancelled", "invalid")]
+
+
+def _is_transient(error: RequestError) -> bool:
+    return error.status is None or error.status >= 500 or error.status in (408, 429)

@@ -1,0 +1,1 @@
+"""Creates the tables of the outbox."""

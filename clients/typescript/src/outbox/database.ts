@@ -1,0 +1,116 @@
+// Runs statements on the outbox's own connections. Each statement is one message and one transaction. No session state or
+// prepared statement is used, which suits PgBouncer, and a frozen process cannot hold a lock.
+
+import { messageOf, RequestError } from "../errors.js";
+import { clip } from "../json.js";
+import { startTimer } from "../time.js";
+
+export const TIMEOUT_MS = 10_000;
+
+/** The statistics of a queue are always outdated, and a plan without the intended index reads the whole backlog. */
+const USE_INDEXES = ["enable_seqscan", "enable_bitmapscan", "enable_sort", "enable_hashjoin", "jit"]
+  .map((name) => `SET LOCAL ${name} = off; `)
+  .join("");
+
+/** A client of node-postgres. */
+export interface DatabaseClient {
+  query(text: string, values?: unknown[]): Promise<unknown>;
+}
+
+/** A pool of node-postgres. */
+export interface DatabasePool {
+  readonly totalCount: number;
+  connect(): Promise<DatabaseClient>;
+}
+
+interface PooledClient extends DatabaseClient {
+  host?: string;
+  port?: number;
+  database?: string;
+  on(event: "error", listener: () => void): void;
+  off(event: "error", listener: () => void): void;
+  /** Returns the client to its pool, or closes it. */
+  release(close?: boolean): void;
+}
+
+/** A statement failed or timed out. It may have taken effect. */
+export class DatabaseError extends RequestError {}
+
+/** Quotes a string. The result does not depend on `standard_conforming_strings`. */
+export function literal(text: string | undefined): string {
+  return text === undefined ? "NULL" : `E'${text.replaceAll("\0", "").replace(/['\\]/g, "$&$&")}'`;
+}
+
+/** Without a listener, the loss of a connection would end the process. The next statement reports it. */
+const ignore = (): void => undefined;
+
+export class Database {
+  /** The address of the database, without credentials. It is known after the first statement. */
+  name = "?";
+  readonly #pool: DatabasePool;
+  #isOwner = false;
+  #held: PooledClient | undefined;
+
+  constructor(pool: DatabasePool) {
+    this.#pool = pool;
+  }
+
+  /** Takes control of the pool, in a process that runs no other code of the application. Statements must not overlap. */
+  takeOver(): void {
+    const pool = this.#pool as Partial<Pick<PooledClient, "on">> & { options?: Record<string, unknown> };
+    this.#isOwner = true;
+    pool.on?.("error", ignore);
+    // Connections that hang would otherwise fill the pool permanently.
+    if (pool.options) pool.options.connectionTimeoutMillis ||= TIMEOUT_MS;
+  }
+
+  disconnect(): void {
+    this.#held?.release(true);
+    this.#held = undefined;
+  }
+
+  /** Returns the rows of a statement. With a longer timeout than the default, it can scan the table. */
+  async run<T>(statement: string, timeoutMs = TIMEOUT_MS): Promise<T[]> {
+    const deadline = performance.now() + timeoutMs;
+    let cancelTimer = ignore;
+    const expired = new Promise<never>((_, reject) => {
+      const message = `no response from the database within ${(timeoutMs / 1000).toFixed(1)} s`;
+      cancelTimer = startTimer(timeoutMs, () => reject(new Error(message)));
+    });
+    let client = this.#held;
+    this.#held = undefined;
+    try {
+      client ??= await this.#connect(expired);
+      // The server must also give up, or statements that wait for a lock would accumulate there.
+      const settings =
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; " +
+        `SET LOCAL statement_timeout = ${Math.max(Math.round((deadline - performance.now()) * 0.9), 1)}; ` +
+        (timeoutMs <= TIMEOUT_MS ? USE_INDEXES : "");
+      const results = (await Promise.race([client.query(settings + statement), expired])) as { rows: T[] }[];
+      if (this.#isOwner) this.#held = client;
+      else {
+        client.off("error", ignore);
+        client.release();
+      }
+      return results.at(-1)?.rows ?? [];
+    } catch (error) {
+      client?.release(true);
+      const isMissing = (error as { code?: string } | undefined)?.code === "42P01";
+      const hint = isMissing ? "; create it with a migration or with createTable()" : "";
+      throw new DatabaseError(`cannot use the outbox: ${clip(messageOf(error), 400)}${hint}`);
+    } finally {
+      cancelTimer();
+    }
+  }
+
+  async #connect(expired: Promise<never>): Promise<PooledClient> {
+    const connecting = this.#pool.connect() as Promise<PooledClient>;
+    const client = await Promise.race([connecting, expired]).catch((error: unknown) => {
+      connecting.then((late) => late.release(), ignore);
+      throw error;
+    });
+    client.on("error", ignore);
+    this.name = `${client.host}:${client.port}/${client.database}`;
+    return client;
+  }
+}

@@ -1,0 +1,89 @@
+// Transactional enqueue: tasks are rows in the application's database until a relay submits them.
+
+import { randomUUID } from "node:crypto";
+
+import type { App } from "../app.js";
+import type { Settings } from "../client/settings.js";
+import { Handle } from "../handle.js";
+import { documentOf, Group, Step } from "../steps.js";
+import { currentTraceparent } from "../trace.js";
+import { Database, type DatabaseClient, type DatabasePool } from "./database.js";
+import type { Log } from "./delivery.js";
+import { Relay } from "./relay.js";
+import { Router } from "./routing.js";
+import { insert, Table } from "./table.js";
+
+const ADDED_MAX = 10_000;
+
+/** The settings of an outbox. */
+export interface OutboxOptions {
+  /** Rows stay in the table while the cluster has this many tasks of their kind. The default is 10,000. */
+  window?: number | undefined;
+}
+
+/** A table of tasks that exist only if the transaction that added them commits. */
+export class Outbox {
+  /** @internal */
+  readonly table: Table;
+  readonly #app: App;
+  readonly #window: number;
+  readonly #added = new Set<string>();
+
+  /** Relays and handles take their connections from `pool`. */
+  constructor(app: App, pool: DatabasePool, { window = 10_000 }: OutboxOptions = {}) {
+    if (!isPool(pool)) throw new TypeError("expected a Pool of node-postgres");
+    if (!Number.isSafeInteger(window) || window < 1) throw new TypeError("window must be a positive integer");
+    this.table = new Table(new Database(pool));
+    this.#app = app;
+    this.#window = window;
+    app.attach(this);
+  }
+
+  /** Inserts a task or a workflow in the transaction of `client`, without contacting the cluster. */
+  async add<R>(client: DatabaseClient & { totalCount?: never }, step: Step<R>): Promise<Handle<R>> {
+    const [call, ...others] = step instanceof Step ? step.parts : [];
+    if (!call || call instanceof Group || call.piped || others.length > 0)
+      throw new TypeError("an outbox accepts a single task.step(), but no chain, group or pipe");
+    if (isPool(client)) {
+      throw new TypeError(
+        "a Pool would insert the row outside your transaction: pass the client from pool.connect() that ran BEGIN",
+      );
+    }
+    const { codec } = call.client;
+    const headers = call.client.headers(call.definition.kind);
+    const task = documentOf(call, call.traceparent ?? currentTraceparent(), undefined, headers);
+    const id = randomUUID().replaceAll("-", "");
+    const backend = this.#app.backend();
+    // In test mode, the task must not run yet, because the caller's transaction is still open.
+    const deferred = backend.defer?.({ ...task, id });
+    if (deferred) return new Handle(backend, codec, deferred, deferred !== id);
+    if (typeof client?.query !== "function") throw new TypeError("expected a client of node-postgres");
+    await insert(client, id, task);
+    if (this.#added.add(id).size > ADDED_MAX) this.#added.delete(this.#added.values().next().value as string);
+    return new Handle(backend, codec, id);
+  }
+
+  /** Creates the outbox's tables, unless they exist. */
+  async createTable(): Promise<void> {
+    if (!this.#app.backend().defer) await this.table.create();
+  }
+
+  /** @internal */
+  router(settings: Settings): Router {
+    return new Router(this.table, settings, this.#added);
+  }
+
+  /**
+   * Runs a relay until `signal` is aborted. The process must have no other use for the pool.
+   *
+   * @internal
+   */
+  relay(settings: Settings, name: string, log: Log, signal: AbortSignal): Promise<void> {
+    this.table.database.takeOver();
+    return new Relay(this.table, settings, this.#window, name, log).run(signal);
+  }
+}
+
+function isPool(value: unknown): boolean {
+  return typeof (value as Partial<DatabasePool> | undefined)?.totalCount === "number";
+}

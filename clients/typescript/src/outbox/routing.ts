@@ -1,0 +1,144 @@
+// Responds to the requests of handles whose tasks are still rows. The cluster is asked first, so the database has no effect on the
+// handle of a task that the cluster knows.
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Connection, isTransient, type Request } from "../client/connection.js";
+import type { Settings } from "../client/settings.js";
+import { RequestError, ResultExpired } from "../errors.js";
+import type { TaskResult } from "../protocol.js";
+import { Delivery } from "./delivery.js";
+import { type Found, isPending, type Table } from "./table.js";
+
+const TASK_PATH = /^\/v1\/tasks\/([0-9a-f]{32})(\/cancel|\/signals\/.+)?$/;
+
+/** The time for which the cluster is tried before the table is consulted. */
+const QUICK_MS = 1000;
+
+const POLL_MS_MIN = 30;
+const POLL_MS_MAX = 2000;
+
+interface Waited {
+  tasks: TaskResult[];
+  unknown: string[];
+}
+
+export class Router {
+  readonly #table: Table;
+  readonly #cluster: Connection;
+  readonly #timeoutMs: number;
+  readonly #added: ReadonlySet<string>;
+
+  /** `added` contains the IDs of the latest rows that this process has inserted. */
+  constructor(table: Table, settings: Settings, added: ReadonlySet<string>) {
+    this.#table = table;
+    this.#cluster = new Connection(settings);
+    this.#timeoutMs = settings.requestTimeoutMs;
+    this.#added = added;
+  }
+
+  async call<T>(request: Request): Promise<T> {
+    if (request.path === "/v1/tasks/wait") return (await this.#wait(request)) as T;
+    const [, id, action = ""] = TASK_PATH.exec(request.path) ?? [];
+    if (!id || (request.method === "PUT" && !action)) return this.#cluster.call(request);
+    let row: Found | undefined;
+    for (let isQuick = true; !row; isQuick = false) {
+      try {
+        return await this.#cluster.call(request, isQuick ? QUICK_MS : undefined);
+      } catch (error) {
+        if (!(error instanceof RequestError)) throw error;
+        const isMissing = error.status === 404;
+        if (!isMissing && !(isQuick && isTransient(error))) throw error;
+        [row] = await this.#find([id], isMissing);
+        // Cancelling an unknown task normally succeeds, but this one would still run after its transaction commits.
+        if (!row && isMissing) throw this.#added.has(id) ? new ResultExpired(id) : error;
+      }
+    }
+    let reason = "its row is locked";
+    if (action && isPending(row)) {
+      if (action === "/cancel") await this.#table.cancel(id);
+      else {
+        // Only the cluster stores signals, so the row is submitted without waiting for its turn.
+        const delivery = new Delivery(this.#table, this.#cluster, (_, message) => console.warn(message));
+        for (const { message } of (await delivery.deliver([id])).rejections.values()) reason = message;
+      }
+      row = (await this.#find([id], true))[0] ?? row;
+    }
+    if (row.state === "sent")
+      return this.#cluster.call({ ...request, path: `/v1/tasks/${row.task_id}${action}` });
+    if (action === "" || action === "/cancel") return { ...viewOf(row), attempt_count: 0 } as T;
+    if (!isPending(row))
+      throw new RequestError(`task ${id} accepts no signals: its outbox row is ${row.state}`, 409);
+    throw new RequestError(`cannot signal task ${id}, which is still in the outbox: ${reason}`, 503);
+  }
+
+  async #wait(request: Request): Promise<Waited> {
+    const { ids } = JSON.parse(request.body ?? "") as { ids: string[] };
+    const { signal, waitMs: waitMsMax = 0 } = request;
+    let first: Waited;
+    try {
+      first = await this.#cluster.call(request);
+    } catch (error) {
+      const isOutage = error instanceof RequestError && isTransient(error) && !signal?.aborted;
+      const rows = isOutage ? await this.#find(ids, false) : [];
+      const tasks = finished(rows);
+      // The wait for a row that has no task yet continues during an outage.
+      if (tasks.length === 0 && !rows.some(isPending)) throw error;
+      await sleep(POLL_MS_MIN, undefined, { signal });
+      return { tasks, unknown: [] };
+    }
+    if (first.unknown.length === 0) return first;
+    const found = await this.#find(first.unknown, true, signal);
+    const rows = new Map(found.map((row) => [row.id, row]));
+    const tasks = [...first.tasks, ...finished(found)];
+    const unknown = first.unknown.filter((id) => !rows.has(id));
+    const answered = new Set([...unknown, ...tasks.map(({ id }) => id)]);
+    // The IDs that the caller uses for each task. With `key` or `unique`, several rows can have one task.
+    const names = new Map<string, string[]>();
+    let waitMs = answered.size > 0 ? 0 : waitMsMax;
+    for (const id of ids.filter((id) => !answered.has(id))) {
+      const row = rows.get(id);
+      const task = row?.task_id ?? id;
+      if (!row || row.state === "sent") names.set(task, [...(names.get(task) ?? []), id]);
+      // A row is polled more often as it becomes due, and less often the longer it has been waiting.
+      else
+        waitMs = Math.min(waitMs, Math.max(Math.round(Math.abs(row.late_ms) / 4), POLL_MS_MIN), POLL_MS_MAX);
+    }
+    if (names.size === 0) return sleep(waitMs, { tasks, unknown }, { signal });
+    const body = JSON.stringify({ ids: [...names.keys()], wait_ms: waitMs });
+    const second = await this.#cluster.call<Waited>({ ...request, body, waitMs });
+    return {
+      tasks: [
+        ...tasks,
+        ...second.tasks.flatMap((task) => (names.get(task.id) ?? []).map((id) => ({ ...task, id }))),
+      ],
+      unknown: [...unknown, ...second.unknown.flatMap((task) => names.get(task) ?? [])],
+    };
+  }
+
+  /** Reads rows. Retries like a request if the table is required, and otherwise ignores an error. */
+  async #find(ids: string[], isRequired: boolean, signal?: AbortSignal): Promise<Found[]> {
+    const deadline = performance.now() + this.#timeoutMs;
+    for (;;) {
+      try {
+        return await this.#table.find(ids);
+      } catch (error) {
+        if (!isRequired) return [];
+        if (performance.now() >= deadline) throw error;
+      }
+      await sleep(QUICK_MS / 2, undefined, { signal });
+    }
+  }
+}
+
+/** Describes a row like a task. */
+function viewOf({ id, state, error }: Found): TaskResult {
+  if (state === "invalid")
+    return { id, state: "failed", error: { message: `the outbox could not submit the task: ${error}` } };
+  if (state === "cancelled") return { id, state, error: { message: "the task was cancelled in the outbox" } };
+  return { id, state: state === "ready" ? "queued" : state };
+}
+
+function finished(rows: Found[]): TaskResult[] {
+  return rows.filter(({ state }) => state === "cancelled" || state === "invalid").map(viewOf);
+}

@@ -1,0 +1,325 @@
+// The statements that move rows between their states.
+//
+//   scheduled --> ready --> sent <--- cancelling    A row has `attempted_at` if the cluster may have received it.
+//       |          | `----> invalid     ^   |       Only a relay can complete the cancellation of such a row.
+//       `----------+--------------------'   v
+//                  `--------------------> cancelled
+//
+// Only ready rows are indexed by lane, so future rows add nothing to the cost of choosing the next ones.
+
+import { createHash } from "node:crypto";
+
+import type { TaskDocument } from "../protocol.js";
+import { type Database, type DatabaseClient, literal } from "./database.js";
+import { SCHEMA } from "./schema.js";
+
+export const STATES = ["scheduled", "ready", "sent", "cancelling", "cancelled", "invalid"] as const;
+export type State = (typeof STATES)[number];
+
+/** The number of rows that one statement promotes or deletes. */
+export const CHUNK_ROWS = 1000;
+
+const KEEP_MS = 24 * 3_600_000;
+const SWEEP_ROWS = 5000;
+const SCAN_MS = 600_000;
+
+const NOW = "statement_timestamp()";
+const EPOCH = "timestamptz 'epoch'";
+const MS = "interval '1 millisecond'";
+/** Matches the index `taskd_outbox_states`. */
+const TIME = "coalesce(done_at, due_at)";
+/** `state || ''` leaves the primary key as the only usable index. */
+const STATE = "state || ''";
+const IS_PENDING = `${STATE} IN ('scheduled', 'ready')`;
+const SKIP_LOCKED = "FOR UPDATE OF taskd_outbox SKIP LOCKED";
+
+const CANCEL = `UPDATE taskd_outbox
+  SET state = CASE WHEN attempted_at IS NULL THEN 'cancelled' ELSE 'cancelling' END, done_at = ${NOW}`;
+const RESEND = `UPDATE taskd_outbox
+  SET state = 'scheduled', attempted_at = NULL, done_at = NULL, task_id = NULL, error = NULL`;
+
+/** The age of the oldest row in each state, in milliseconds. It is negative for a future row. */
+export type Ages = Record<State, number | null>;
+
+export interface Found {
+  id: string;
+  state: State;
+  task_id: string | null;
+  error: string | null;
+  late_ms: number;
+}
+
+export interface Picked {
+  id: string;
+  lane: string;
+  bytes: number;
+  fills_quota: boolean;
+}
+
+export interface Claimed {
+  id: string;
+  kind: string;
+  /** The time since an earlier attempt whose outcome is unknown. */
+  doubt_ms: number;
+  late_ms: number;
+  /** Null if it is too large. */
+  document: string | null;
+}
+
+type Values = Record<string, string | null>;
+
+/** Inserts a row on the application's connection. A delay counts from the database's time. */
+export async function insert(client: DatabaseClient, id: string, task: TaskDocument): Promise<void> {
+  const { kind, priority = 0, fair, at, delay } = task;
+  await client.query(
+    `INSERT INTO taskd_outbox (id, kind, priority, lane, state, due_at, document)
+     VALUES ($1, $2, $3, $4, $5, greatest(${NOW} + $6::float8 * ${MS}, ${EPOCH} + $7::float8 * ${MS}), $8)`,
+    [
+      id,
+      kind,
+      priority,
+      // Unlike the key, its hash always fits into the index.
+      fair ? createHash("sha256").update(fair).digest("hex").slice(0, 16) : "",
+      at || delay ? "scheduled" : "ready",
+      delay ? parseInt(delay) : 0,
+      at ? Date.parse(at) : 0,
+      JSON.stringify(task),
+    ],
+  );
+}
+
+/** All methods reject with `DatabaseError`. */
+export class Table {
+  constructor(readonly database: Database) {}
+
+  /** Concurrent calls take turns. `CREATE INDEX IF NOT EXISTS` would wait for the application's transactions. */
+  async create(): Promise<void> {
+    await this.database.run(`SELECT pg_advisory_xact_lock(hashtext('taskd_outbox'));
+      DO $create$ BEGIN IF to_regclass('taskd_outbox') IS NULL THEN ${SCHEMA} END IF; END $create$`);
+  }
+
+  find(ids: string[]): Promise<Found[]> {
+    return this.database.run(
+      `SELECT id, state, task_id, error, ${msSince("due_at")} AS late_ms ${select(ids)}`,
+    );
+  }
+
+  /** Takes or renews the lease if possible. `checks` counts the failures of all relays. */
+  lease(holder: string, durationMs: number, problem?: string): Promise<{ holder: string; checks: number }> {
+    // An expiry beyond the lease's duration means that the database's clock was set back.
+    const isFree = `(lease.holder = excluded.holder OR
+      lease.expires_at NOT BETWEEN ${NOW} AND ${NOW} + ${2 * durationMs} * ${MS})`;
+    const taken = ["holder", "expires_at", "problem"].map(
+      (name) => `${name} = CASE WHEN ${isFree} THEN excluded.${name} ELSE lease.${name} END`,
+    );
+    return this.#one(`INSERT INTO taskd_outbox_lease AS lease
+      VALUES (1, ${literal(holder)}, ${NOW} + ${durationMs} * ${MS}, 0, ${literal(problem)})
+      ON CONFLICT (id) DO UPDATE SET ${taken.join()}, checks = lease.checks + CASE WHEN ${isFree} THEN 0 ELSE 1 END
+      RETURNING holder, checks::float8`);
+  }
+
+  async release(holder: string, problem?: string): Promise<void> {
+    await this.database.run(`UPDATE taskd_outbox_lease
+      SET expires_at = ${NOW} - ${MS}, problem = ${literal(problem)} WHERE holder = ${literal(holder)}`);
+  }
+
+  holder(): Promise<{ holder: string; problem: string | null; expired_ms: number } | undefined> {
+    return this.#one(
+      `SELECT holder, problem, ${msSince("expires_at")} AS expired_ms FROM taskd_outbox_lease`,
+    );
+  }
+
+  ages(): Promise<Ages> {
+    const oldest = (state: State): string =>
+      `(SELECT ${msSince(TIME)} FROM taskd_outbox WHERE state = '${state}' ORDER BY ${TIME} LIMIT 1) AS ${state}`;
+    return this.#one(`SELECT ${STATES.map(oldest).join()}`);
+  }
+
+  /** Makes scheduled rows ready, and returns their number. */
+  async promote(aheadMs: number): Promise<number> {
+    const statement = `UPDATE taskd_outbox SET state = 'ready' WHERE ${chunk("scheduled", aheadMs)} RETURNING 1`;
+    return (await this.database.run(statement)).length;
+  }
+
+  async prune(ages: Ages): Promise<void> {
+    for (const state of ["sent", "cancelled"] as const) {
+      // The margin collects rows for a minute.
+      if ((ages[state] ?? 0) > KEEP_MS + 60_000)
+        await this.database.run(`DELETE FROM taskd_outbox WHERE ${chunk(state, -KEEP_MS)}`);
+    }
+  }
+
+  /** Returns the priorities of the ready rows of each kind, in descending order. */
+  async queues(): Promise<Map<string, number[]>> {
+    const first = (condition: string): string =>
+      `(SELECT kind, priority FROM taskd_outbox WHERE state = 'ready' ${condition} ORDER BY 1, 2 LIMIT 1)`;
+    const rows = await this.database.run<{ kind: string; priority: number }>(`WITH RECURSIVE queues AS (
+        ${first("")} UNION ALL
+        SELECT next.* FROM queues, LATERAL ${first("AND (kind, priority) > (queues.kind, queues.priority)")} AS next
+      ) SELECT * FROM queues`);
+    const queues = new Map<string, number[]>();
+    for (const { kind, priority } of rows.sort((a, b) => b.priority - a.priority))
+      queues.set(kind, [...(queues.get(kind) ?? []), priority]);
+    return queues;
+  }
+
+  /** Returns the oldest ready rows of the lanes in turn, starting with the lane that follows `after`. */
+  pick(kind: string, priority: number, after: string, count: number): Promise<Picked[]> {
+    const queue = `FROM taskd_outbox WHERE state = 'ready' AND kind = ${literal(kind)} AND priority = ${priority}`;
+    const next = (lane: string): string => `coalesce(
+      (SELECT lane ${queue} AND lane > ${lane} ORDER BY lane LIMIT 1), (SELECT lane ${queue} ORDER BY lane LIMIT 1))`;
+    // The recursion visits one index entry per lane, and UNION ends it when the lanes repeat.
+    return this.database.run(`WITH RECURSIVE cycle (lane) AS (
+        SELECT ${next(literal(after))} UNION SELECT ${next("cycle.lane")} FROM cycle
+      ), lanes AS (
+        SELECT lane, row_number() OVER () AS place, ${count - 1} / count(*) OVER () + 1 AS quota
+        FROM (SELECT lane FROM cycle LIMIT ${count}) AS visited
+      )
+      SELECT id, lane, bytes, turn = quota AS fills_quota FROM lanes, LATERAL (
+        SELECT id, bytes, row_number() OVER () AS turn FROM (
+          SELECT id, octet_length(document) AS bytes ${queue} AND lane = lanes.lane ORDER BY due_at LIMIT lanes.quota
+        ) AS oldest
+      ) AS numbered ORDER BY turn, place LIMIT ${count}`);
+  }
+
+  /** Records that pending rows are about to be submitted, and returns them in order. */
+  async claim(ids: string[], bytesMax: number): Promise<Claimed[]> {
+    // The documents are read separately, because rows stay locked until the response has been sent.
+    const claimed = await this.database.run<Pick<Claimed, "id" | "doubt_ms">>(`
+      UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at, ${NOW})
+      WHERE id IN (SELECT id ${select(ids)} AND ${IS_PENDING} ${SKIP_LOCKED})
+      RETURNING id, ${msSince("attempted_at")} AS doubt_ms`);
+    const doubts = new Map(claimed.map(({ id, doubt_ms }) => [id, doubt_ms]));
+    const rows = await this.database.run<Omit<Claimed, "doubt_ms">>(`
+      SELECT id, kind, ${msSince("due_at")} AS late_ms,
+        CASE WHEN octet_length(document) <= ${bytesMax} THEN document END AS document ${select([...doubts.keys()])}`);
+    const found = new Map(rows.map((row) => [row.id, { ...row, doubt_ms: doubts.get(row.id) ?? 0 }]));
+    return ids.flatMap((id) => found.get(id) ?? []);
+  }
+
+  /** Records that the cluster has not stored the rows. */
+  unclaim(ids: string[]): Promise<void> {
+    const update = `UPDATE taskd_outbox
+      SET attempted_at = NULL, state = CASE state WHEN 'cancelling' THEN 'cancelled' ELSE state END`;
+    return this.#update(update, keys(ids), "task_id IS NULL");
+  }
+
+  /** Records the task of each row. A cancellation in the meantime remains to be forwarded. */
+  markSent(tasks: Values): Promise<void> {
+    const update = `UPDATE taskd_outbox SET task_id = given.value, done_at = ${NOW}, error = NULL,
+      state = CASE WHEN state IN ('cancelling', 'cancelled') THEN 'cancelling' ELSE 'sent' END`;
+    return this.#update(update, tasks, "task_id IS NULL");
+  }
+
+  markInvalid(errors: Values): Promise<void> {
+    const update = `UPDATE taskd_outbox SET state = 'invalid', error = given.value, done_at = ${NOW}`;
+    return this.#update(update, errors, IS_PENDING);
+  }
+
+  cancel(id: string): Promise<void> {
+    return this.#update(CANCEL, keys([id]), IS_PENDING);
+  }
+
+  /** Returns cancelled rows that the cluster may have received. */
+  cancelling(): Promise<{ id: string; task_id: string | null; age_ms: number }[]> {
+    return this.database.run(`SELECT id, task_id, ${msSince("done_at")} AS age_ms FROM taskd_outbox
+      WHERE state = 'cancelling' ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
+  }
+
+  /** Completes cancellations. The value is the row's task, if the cluster knows one. */
+  markCancelled(tasks: Values): Promise<void> {
+    const update = `UPDATE taskd_outbox
+      SET task_id = given.value, state = CASE WHEN given.value IS NULL THEN 'cancelled' ELSE 'sent' END`;
+    return this.#update(
+      update,
+      tasks,
+      `${STATE} = 'cancelling' AND (task_id IS NULL OR given.value IS NOT NULL)`,
+    );
+  }
+
+  /** Returns the latest invalid rows. */
+  invalid(count: number): Promise<{ id: string; kind: string; error: string | null }[]> {
+    return this.database.run(
+      `SELECT id, kind, error FROM taskd_outbox WHERE state = 'invalid' ORDER BY ${TIME} DESC LIMIT ${count}`,
+    );
+  }
+
+  /** Returns the number of invalid rows, up to 100,000. */
+  async countInvalid(): Promise<number> {
+    const rows = `SELECT 1 FROM taskd_outbox WHERE state = 'invalid' ORDER BY ${TIME} LIMIT 100000`;
+    return (await this.#one<{ count: number }>(`SELECT count(*)::float8 AS count FROM (${rows}) AS invalid`))
+      .count;
+  }
+
+  /** Counts the rows of each kind and state, by reading the whole table. */
+  counts(): Promise<{ kind: string; state: State; count: number }[]> {
+    const statement =
+      "SELECT kind, state, count(*)::float8 AS count FROM taskd_outbox GROUP BY 1, 2 ORDER BY 1, 2";
+    return this.database.run(statement, SCAN_MS);
+  }
+
+  /** Cancels the pending or the invalid rows, and returns their number. */
+  cancelAll(kind: string | undefined, invalid: boolean): Promise<number> {
+    if (!invalid) return this.#sweep(CANCEL, IS_PENDING, kind);
+    return this.#sweep("UPDATE taskd_outbox SET state = 'cancelled'", `${STATE} = 'invalid'`, kind);
+  }
+
+  /** Makes the invalid rows, or those sent within `sinceMs`, pending again. Returns their number. */
+  async resend(kind: string | undefined, sinceMs: number | undefined): Promise<number> {
+    if (sinceMs === undefined) return this.#sweep(RESEND, `${STATE} = 'invalid'`, kind);
+    // The period must not move while the sweep runs.
+    const { ms } = await this.#one<{ ms: number }>(`SELECT ${msSince(EPOCH)} AS ms`);
+    const period = `BETWEEN ${EPOCH} + ${ms - sinceMs} * ${MS} AND ${EPOCH} + ${ms + 1} * ${MS}`;
+    return this.#sweep(RESEND, `${STATE} = 'sent' AND done_at ${period}`, kind);
+  }
+
+  /** Updates the matching rows in short transactions. */
+  async #sweep(update: string, condition: string, kind: string | undefined): Promise<number> {
+    for (let after = "", count = 0; ;) {
+      const ids = `SELECT id FROM taskd_outbox WHERE id > ${literal(after)} ORDER BY id LIMIT ${SWEEP_ROWS}`;
+      const { last } = await this.#one<{ last: string | null }>(
+        `SELECT max(id) AS last FROM (${ids}) AS ids`,
+      );
+      if (last === null) return count;
+      const rows = await this.database.run(`${update} WHERE id > ${literal(after)} AND id <= ${literal(last)}
+        AND kind || '' = coalesce(${literal(kind)}, kind) AND ${condition} RETURNING 1`);
+      count += rows.length;
+      after = last;
+    }
+  }
+
+  async #update(update: string, values: Values, condition: string): Promise<void> {
+    if (Object.keys(values).length > 0)
+      await this.database.run(`${update} FROM ${given(values)} WHERE id = given.key AND ${condition}`);
+  }
+
+  async #one<T>(statement: string): Promise<T> {
+    return (await this.database.run<T>(statement))[0] as T;
+  }
+}
+
+export function isPending({ state }: Found): boolean {
+  return state === "scheduled" || state === "ready";
+}
+
+function msSince(time: string): string {
+  return `(1000 * extract(epoch FROM ${NOW} - ${time}))::float8`;
+}
+
+/** Returns a condition for the oldest rows in a state, up to the time `offsetMs` from now. */
+function chunk(state: State, offsetMs: number): string {
+  return `id IN (SELECT id FROM taskd_outbox WHERE state = '${state}' AND ${TIME} <= ${NOW} + ${offsetMs} * ${MS}
+    ORDER BY ${TIME} LIMIT ${CHUNK_ROWS} ${SKIP_LOCKED})`;
+}
+
+function keys(ids: string[]): Values {
+  return Object.fromEntries(ids.map((id) => [id, null]));
+}
+
+function given(values: Values): string {
+  return `json_each_text(${literal(JSON.stringify(values))}) AS given`;
+}
+
+function select(ids: string[]): string {
+  return `FROM ${given(keys(ids))}, taskd_outbox WHERE id = given.key`;
+}
