@@ -22,6 +22,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")
     parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")
     parser.addoption("--log-mib", type=int, help="log budget in the overload test (default: the node's)")
+    parser.addoption("--transactions", type=int, default=20_000, help="size of the outbox's fault test")
+    parser.addoption("--future-rows", type=int, default=10_000_000, help="size of the outbox's latency test")
+    parser.addoption("--due-rows", type=int, default=1_000_000, help="size of the outbox's backlog test")
     parser.addoption("--outage", type=int, default=600, help="seconds of failures in the overload test")
 
 

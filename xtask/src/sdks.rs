@@ -17,6 +17,8 @@ const TYPESCRIPT: &str = "clients/typescript";
 const SUITES: &str = "tests/workers";
 const FRAMEWORKS: &str = "tests/workers/frameworks";
 
+const OTHER_SUITES: &str = "pytest --ignore test_conformance.py --ignore-glob *test_outbox*";
+
 /// The default suites: their names, directories and command lines. They mostly wait, so they run concurrently.
 const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
     ("Python SDK and example", PYTHON, "pytest -c pyproject.toml . ../../examples/orders"),
@@ -24,7 +26,9 @@ const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
     ("TypeScript SDK", TYPESCRIPT, "npm test"),
     ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
     ("SDK conformance", SUITES, "pytest test_conformance.py"),
-    ("workers under faults, and released SDKs", SUITES, "pytest --ignore test_conformance.py"),
+    ("outbox", SUITES, "pytest test_outbox.py"),
+    ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
+    ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
 ];
 
 /// The time limit for a default suite. Each takes less than a minute on an idle machine.
@@ -70,15 +74,18 @@ pub(crate) fn package(
     Ok(())
 }
 
-/// Installs the packages that `test_frameworks.py` needs, and returns the environment variables that locate them.
-fn install_frameworks(workspace: &Workspace) -> Result<[(&'static str, PathBuf); 3]> {
+fn install_postgres(workspace: &Workspace) -> Result<Unpacked> {
     // The name of the server's package contains its version, which depends on the Debian release.
     let depends = process::output(Command::new("apt-cache").args(["depends", "postgresql"]), SUITE_WITHIN)?;
     let server = depends.stdout.split_whitespace().find(|word| word.starts_with("postgresql-"));
     let server = server.context("apt does not list the package postgresql; run `apt-get update`")?;
+    Unpacked::ensure(workspace, server)
+}
+
+/// Installs the packages that `test_frameworks.py` needs, and returns the environment variables that locate them.
+fn install_frameworks(workspace: &Workspace) -> Result<[(&'static str, PathBuf); 2]> {
     let requirements = format!("{FRAMEWORKS}/requirements.txt");
     Ok([
-        ("TASKD_POSTGRES", Unpacked::ensure(workspace, server)?.path("")),
         ("TASKD_FRAMEWORKS_PYTHON", install::virtual_env(workspace, &requirements, "frameworks")?),
         ("TASKD_NEST", install::npm_project(workspace, &format!("{FRAMEWORKS}/nest"), "nest")?),
     ])
@@ -89,14 +96,17 @@ fn install_frameworks(workspace: &Workspace) -> Result<[(&'static str, PathBuf);
 pub(crate) struct Suites {
     python: PathBuf,
     haproxy: Unpacked,
+    pgbouncer: Unpacked,
+    postgres: Unpacked,
 }
 
 impl Suites {
     /// Installs the programs and builds the TypeScript SDK.
     pub(crate) fn install(workspace: &Workspace) -> Result<Self> {
         let (python, haproxy) = (python(workspace)?, Unpacked::ensure(workspace, "haproxy")?);
+        let (pgbouncer, postgres) = (Unpacked::ensure(workspace, "pgbouncer")?, install_postgres(workspace)?);
         build_typescript(workspace)?;
-        Ok(Self { python, haproxy })
+        Ok(Self { python, haproxy, pgbouncer, postgres })
     }
 
     /// Runs the suites that `cargo xtask test --workers` selects. `TASKD_BIN` can name the binary to test.
@@ -167,6 +177,8 @@ impl Suites {
         // Everything is installed, so a skipped test would be a mistake.
         command.env("TASKD_REQUIRE_ALL", "1").env("TASKD_BIN", taskd);
         command.env("TASKD_HAPROXY", self.haproxy.path("usr/sbin/haproxy"));
+        command.env("TASKD_PGBOUNCER", self.pgbouncer.path(""));
+        command.env("TASKD_POSTGRES", self.postgres.path(""));
         command.env("LD_LIBRARY_PATH", self.haproxy.library_path());
         command
     }

@@ -7,8 +7,9 @@ import { afterEach, beforeEach, describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
 
+import pg from "pg";
 import superjson from "superjson";
-import { App, chain, group, type Handle, type Testing } from "taskd-worker";
+import { App, chain, group, type Handle, Outbox, type Testing } from "taskd-worker";
 
 import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
 import { add, app, echo, poll, reindex, sum } from "./shop.js";
@@ -194,4 +195,21 @@ it("drops log messages while stderr is not read", { timeout: 30_000 }, async (t)
   t.after(() => child.kill());
   const backlog = Number(await text(child.stdout));
   assert.ok(backlog > 0 && backlog < 1_100_000, `${backlog} bytes are waiting`);
+});
+
+it("defers the tasks of an outbox in test mode, without a database", async (t) => {
+  const shop = new App("shop");
+  const double = shop.task("double", (number: number) => 2 * number);
+  const pool = new pg.Pool({ host: "/absent" });
+  const outbox = new Outbox(shop, pool);
+  const tasks = shop.testing();
+  t.after(() => tasks.close());
+  await outbox.createTable();
+  const client = new pg.Client({ host: "/absent" });
+  const handle: Handle<number> = await outbox.add(client, double.step(2));
+  assert.equal(tasks.submitted[0]?.state, "queued");
+  assert.equal(await handle.result(), 4);
+  // @ts-expect-error A pool has no transaction.
+  await assert.rejects(outbox.add(pool, double.step(2)), /outside your transaction/);
+  await assert.rejects(outbox.add(client, chain(double.step(1), double.pipe())), /no chain/);
 });

@@ -9,13 +9,13 @@ import signal
 import tempfile
 from pathlib import Path
 
-from .processes import Process, free_port, run
+from .processes import Process, free_port, is_listening, run
 
 
 class Postgres:
     """A server that can be stopped and started again on the same port. `env` directs clients to it."""
 
-    def __init__(self, stack: contextlib.ExitStack, package: Path, log: Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, package: Path, log: Path, fsync: bool = False) -> None:
         """`package` is the directory into which the package was unpacked."""
         self.env = {
             "PGHOST": "127.0.0.1",
@@ -24,6 +24,7 @@ class Postgres:
             "PGDATABASE": "postgres",
         }
         self._log = log
+        self._fsync = fsync
         # PostgreSQL does not run as root, and other users may be unable to read the checkout or `tmp_path`.
         self._home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskd-postgres-")))
         shutil.copytree(package / "usr", self._home / "usr", symlinks=True)
@@ -45,7 +46,9 @@ class Postgres:
 
     def start(self) -> None:
         options = ["-D", "data", "-h", self.env["PGHOST"], "-p", self.env["PGPORT"], "-k", ""]
+        options += [] if self._fsync else ["-F"]
         server = Process([*self._launcher, self._binaries / "postgres", *options], self._log, cwd=self._home)
+        self._server = server
         self._running.callback(server.wait)
         self._running.callback(server.signal, signal.SIGINT)
         status = self._home / "data/postmaster.pid"
@@ -54,3 +57,37 @@ class Postgres:
     def stop(self) -> None:
         """Aborts the open transactions, closes all connections and waits for the server to exit."""
         self._running.close()
+
+    def signal_all(self, number: signal.Signals) -> None:
+        """Sends a signal to all processes of the server."""
+        pid = self._server.child.pid
+        # The list of children must not change.
+        os.kill(pid, signal.SIGSTOP)
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(child), number)
+        os.kill(pid, number)
+
+    def crash(self) -> None:
+        self.signal_all(signal.SIGKILL)
+        self._running.close()
+        (self._home / "data/postmaster.pid").unlink()
+
+    def url(self, database: str) -> str:
+        return f"postgresql://postgres@{self.env['PGHOST']}:{self.env['PGPORT']}/{database}"
+
+
+def start_pgbouncer(stack: contextlib.ExitStack, package: Path, server: Postgres, directory: Path) -> int:
+    """Starts PgBouncer in transaction mode with two server connections, and returns its port."""
+    port, config = free_port(), directory / "pgbouncer.ini"
+    config.write_text(
+        f"[databases]\n* = host=127.0.0.1 port={server.env['PGPORT']} user=postgres\n"
+        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+        "pool_mode = transaction\ndefault_pool_size = 2\nserver_round_robin = 1\n"
+        + ("user = nobody\n" if os.geteuid() == 0 else "")
+    )
+    env = {"LD_LIBRARY_PATH": f"{package}/usr/lib/{platform.machine()}-linux-gnu"}
+    bouncer = Process([package / "usr/sbin/pgbouncer", config], directory / "pgbouncer.log", env=env)
+    stack.callback(bouncer.close)
+    bouncer.until("PgBouncer listens", lambda: is_listening(port))
+    return port

@@ -1,0 +1,112 @@
+// An app with an outbox. ledger.py is equivalent. Run as a script, it serves the requests of the suite.
+
+import console from "node:console";
+import { appendFileSync } from "node:fs";
+import process from "node:process";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import pg from "pg";
+import { App, context, Outbox } from "taskd-worker";
+
+const { SUITE_APP, SUITE_DATABASE, SUITE_RECORDS, SUITE_WINDOW } = process.env;
+
+export const app = new App(SUITE_APP, { requestTimeout: "3s" });
+const pool = new pg.Pool({ connectionString: SUITE_DATABASE });
+const outbox = new Outbox(app, pool, { window: Number(SUITE_WINDOW) });
+
+const tasks = {
+  note: app.task("note", (value) => {
+    const record = [
+      context().id,
+      context().attempt,
+      String(value).slice(0, 40),
+      Number(process.hrtime.bigint()) / 1e9,
+    ];
+    appendFileSync(SUITE_RECORDS, `${JSON.stringify(record)}\n`);
+    return value;
+  }),
+  trace: app.task("trace", () => [context().traceparent, context().headers]),
+  approval: app.workflow("approval", (flow) => flow.signal("approved")),
+};
+
+app.onSubmit((_, headers) => {
+  headers.origin = "suite";
+});
+
+async function connect() {
+  const client = new pg.Client({ connectionString: SUITE_DATABASE });
+  client.on("error", () => undefined);
+  await client.connect();
+  return client;
+}
+
+async function add(task, args, { on_lost: onLost, ...options }, end) {
+  const client = await connect();
+  try {
+    await client.query("BEGIN");
+    const step = tasks[task].using({ ...options, ...(onLost && { onLost }) }).step(...args);
+    const handle = await outbox.add(end === "pool" ? pool : client, step);
+    if (end === "cancel") await handle.cancel();
+    await client.query(end === "rollback" ? "ROLLBACK" : "COMMIT");
+    return handle.id;
+  } finally {
+    await client.end();
+  }
+}
+
+/** Runs overlapping transactions, which finish in random order. Each inserts orders and their tasks. */
+async function transact(start, count, seed) {
+  const random = () => (seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0) / 2 ** 32;
+  const clients = new Map();
+  const order = async (client, name) => {
+    const handle = await outbox.add(client, tasks.note.using({ fair: Math.floor(random() * 20) }).step(name));
+    await client.query("INSERT INTO orders VALUES ($1, $2)", [name, handle.id]);
+  };
+  for (let number = start; number < start + count;) {
+    const slot = Math.floor(random() * 8);
+    try {
+      const client = clients.get(slot) ?? (await connect());
+      clients.set(slot, client);
+      await client.query(random() < 0.25 ? "ROLLBACK; BEGIN" : "COMMIT; BEGIN");
+      await order(client, `${++number}`);
+      if (random() < 0.25) {
+        await client.query("SAVEPOINT inner_order");
+        await order(client, `${number}-inner`);
+        await client.query(`${random() < 0.5 ? "ROLLBACK TO" : "RELEASE"} inner_order`);
+      }
+    } catch (error) {
+      if (/^(23|42)/.test(error.code)) throw error;
+      clients.delete(slot);
+      await sleep(50);
+    }
+  }
+  await Promise.all(Array.from(clients.values(), (client) => client.end()));
+}
+
+const calls = {
+  create: () => outbox.createTable(),
+  add,
+  transact,
+  result: (id, timeout) => app.handle(id).result({ timeout: timeout * 1000 }),
+  results: (ids, timeout) =>
+    app.results(
+      ids.map((id) => app.handle(id)),
+      { timeout: timeout * 1000 },
+    ),
+  state: async (id) => (await app.handle(id).status()).state,
+  cancel: (id) => app.handle(id).cancel(),
+  signal: (id, name, value) => app.handle(id).signal(name, value),
+};
+
+if (process.argv[1].endsWith("ledger.mjs")) {
+  pool.on("error", () => undefined);
+  for await (const line of createInterface({ input: process.stdin })) {
+    const { number, call, args } = JSON.parse(line);
+    const response = await calls[call](...args).then(
+      (value) => ({ value: value ?? null }),
+      ({ name, message, state }) => ({ error: { name, message, state } }),
+    );
+    console.log(JSON.stringify({ number, ...response }));
+  }
+}

@@ -1,0 +1,97 @@
+"""An app with an outbox. ledger.mjs is equivalent. Run as a script, it serves the requests of the suite."""
+
+import contextlib
+import json
+import os
+import random
+import sys
+import time
+from typing import Any
+
+import psycopg
+from taskd_worker import App, Flow, Outbox, TaskFailed, context
+
+URL = os.environ["SUITE_DATABASE"]
+
+app = App(os.environ["SUITE_APP"], request_timeout=3)
+outbox = Outbox(app, URL, window=int(os.environ["SUITE_WINDOW"]))
+
+
+@app.task
+def note(value: Any) -> Any:
+    with open(os.environ["SUITE_RECORDS"], "a") as file:
+        file.write(json.dumps([context().id, context().attempt, str(value)[:40], time.monotonic()]) + "\n")
+    return value
+
+
+@app.task
+def trace() -> list[Any]:
+    return [context().traceparent, context().headers]
+
+
+@app.workflow
+def approval(flow: Flow) -> Any:
+    return flow.signal("approved")
+
+
+@app.on_submit
+def set_headers(_: str, headers: dict[str, Any]) -> None:
+    headers["origin"] = "suite"
+
+
+def add(task: str, args: list[Any], options: dict[str, Any], end: str) -> str:
+    with contextlib.closing(psycopg.connect(URL)) as connection:
+        handle = outbox.add(connection, globals()[task].using(**options).step(*args))
+        if end == "cancel":
+            handle.cancel()
+        connection.execute("ROLLBACK" if end == "rollback" else "COMMIT")
+    return handle.id
+
+
+def transact(start: int, count: int, seed: int) -> None:
+    """Runs overlapping transactions, which finish in random order. Each inserts orders and their tasks."""
+    rng = random.Random(seed)
+    connections: dict[int, psycopg.Connection[Any]] = {}
+
+    def order(connection: psycopg.Connection[Any], name: str) -> None:
+        handle = outbox.add(connection, note.using(fair=str(rng.randrange(20))).step(name))
+        connection.execute("INSERT INTO orders VALUES (%s, %s)", [name, handle.id])
+
+    number = start
+    while number < start + count:
+        slot = rng.randrange(8)
+        try:
+            connection = connections[slot] = connections.get(slot) or psycopg.connect(URL, autocommit=True)
+            connection.execute("ROLLBACK; BEGIN" if rng.random() < 0.25 else "COMMIT; BEGIN")
+            number += 1
+            order(connection, f"{number}")
+            if rng.random() < 0.25:
+                connection.execute("SAVEPOINT inner_order")
+                order(connection, f"{number}-inner")
+                connection.execute(("ROLLBACK TO" if rng.random() < 0.5 else "RELEASE") + " inner_order")
+        except psycopg.OperationalError:
+            connections.pop(slot, None)
+            time.sleep(0.05)
+    for connection in connections.values():
+        connection.close()
+
+
+CALLS: dict[str, Any] = {
+    "create": outbox.create_table,
+    "add": add,
+    "transact": transact,
+    "result": lambda id, timeout: app.handle(id).result(timeout),
+    "results": lambda ids, timeout: app.results(map(app.handle, ids), timeout),
+    "state": lambda id: app.handle(id).status().state,
+    "cancel": lambda id: app.handle(id).cancel(),
+    "signal": lambda id, name, value: app.handle(id).signal(name, value),
+}
+
+if __name__ == "__main__":
+    for request in map(json.loads, sys.stdin):
+        try:
+            response = {"value": CALLS[request["call"]](*request["args"])}
+        except Exception as error:  # noqa: BLE001 - the suite checks it
+            state = error.state if isinstance(error, TaskFailed) else None
+            response = {"error": {"name": type(error).__name__, "message": str(error), "state": state}}
+        print(json.dumps({"number": request["number"], **response}), flush=True)

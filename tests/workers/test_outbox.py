@@ -1,0 +1,450 @@
+"""The outbox of both SDKs on PostgreSQL."""
+
+import asyncio
+import contextlib
+import json
+import lzma
+import multiprocessing
+import os
+import platform
+import signal
+import sqlite3
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from conftest import provided
+from harness.cluster import Node, single_node
+from harness.outbox import COMMANDS, Ledger
+from harness.postgres import Postgres, start_pgbouncer
+from harness.processes import DEADLINE_S, ROOT, Process, is_running, poll, run
+from harness.proxy import Proxy
+from harness.sdks import SDKS, ClientError
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+from taskd_worker import App, Outbox, ResultExpired, TaskFailed, chain
+
+pytestmark = pytest.mark.usefixtures("npm_package")
+
+SETTINGS = {"coordination.session_timeout": "20s"}
+TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+
+
+@pytest.fixture(scope="module")
+def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
+    with contextlib.ExitStack() as opened:
+        yield Postgres(opened, provided("TASKD_POSTGRES"), tmp_path_factory.mktemp("postgres") / "log")
+
+
+@pytest.fixture(scope="module")
+def node(taskd: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), SETTINGS)) as started:
+        yield started
+
+
+@pytest.fixture(params=SDKS)
+def ledger(
+    request: pytest.FixtureRequest,
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    postgres: Postgres,
+    node: Node,
+) -> Ledger:
+    ledger = Ledger(stack, tmp_path, postgres, node.url, request.param)
+    ledger.sql(run([*COMMANDS[ledger.sdk], "outbox", "schema"], env=ledger.env))
+    return ledger
+
+
+def failure(ledger: Ledger, id: str) -> ClientError:
+    with pytest.raises(ClientError) as raised:
+        ledger.result(id)
+    return raised.value
+
+
+def tasks(node: Node, kind: str) -> list[Any]:
+    return list(node.get(f"/v1/tasks?kind={kind}&limit=1000")["tasks"])
+
+
+def children(process: Process) -> list[int]:
+    pid = process.child.pid
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def relay_of(worker: Process) -> int | None:
+    with contextlib.suppress(OSError):
+        for pid in children(worker):
+            if any(name in Path(f"/proc/{pid}/cmdline").read_text() for name in ("relaying", "relay-child")):
+                return pid
+    return None
+
+
+def test_both_sdks_create_the_same_tables(
+    stack: contextlib.ExitStack, tmp_path: Path, postgres: Postgres
+) -> None:
+    ledger = Ledger(stack, tmp_path, postgres, f"unix:{tmp_path}/absent", "python")
+    assert len({run([*COMMANDS[sdk], "outbox", "schema"], env=ledger.env) for sdk in SDKS}) == 1
+    for first in SDKS:
+        ledger.sql("DROP TABLE IF EXISTS taskd_outbox, taskd_outbox_lease")
+        for sdk in (first, *SDKS):
+            ledger.call("create", sdk=sdk)
+        assert ledger.states() == {}
+
+
+def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
+    text = "it's \\ 100% :id %(id)s é \0"
+    kept, rolled_back = ledger.add(text, fair=text.strip("\0")), ledger.add("no", end="rollback")
+    cancelled, future = ledger.add("no"), ledger.add("no", delay="30d")
+    first, repeated = ledger.add("first", key="7"), ledger.add("no", key="7")
+    old, new = (ledger.add(value, unique="u", debounce="1s") for value in ("no", "new"))
+    traced = ledger.add(task="trace", traceparent=TRACEPARENT)
+    assert [ledger.call("state", id) for id in (kept, future)] == ["queued", "scheduled"]
+    ledger.call("cancel", cancelled)
+    assert failure(ledger, cancelled).state == "cancelled"
+    assert failure(ledger, rolled_back).name == "ResultExpired"
+    with pytest.raises(ClientError, match="TimeoutError"):
+        ledger.call("result", kept, 0.2)
+    # The row is not visible yet, so success would be a false result.
+    with pytest.raises(ClientError, match="ResultExpired"):
+        ledger.add("no", end="cancel")
+    if ledger.sdk == "typescript":
+        with pytest.raises(ClientError, match="outside your transaction"):
+            ledger.add("no", end="pool")
+
+    # The other SDK relays the rows and runs the tasks.
+    worker = ledger.start("run", sdk=next(sdk for sdk in SDKS if sdk != ledger.sdk))
+    expected = [text, "first", "first", "new", "new", [TRACEPARENT, {"origin": "suite"}]]
+    assert ledger.call("results", [kept, first, repeated, old, new, traced], DEADLINE_S) == expected
+    assert ledger.call("state", repeated) == "succeeded"
+    added_at = time.monotonic()
+    assert ledger.result(ledger.add("delayed", delay="700ms")) == "delayed"
+    assert ledger.notes()[-1][3] >= added_at + 0.69
+    early = ledger.add("no", delay="59s")
+    ledger.wait_for(sent=8, cancelled=1, scheduled=1)
+    for id in (early, future):
+        ledger.call("cancel", id)
+        assert failure(ledger, id).state == "cancelled"
+    assert sorted(note[2] for note in ledger.notes()) == sorted([text, "first", "new", "delayed"])
+
+    # The worker replaces its relay after a crash and for a reload, and stops it.
+    for number in (signal.SIGKILL, signal.SIGHUP):
+        relay = poll("a relay", lambda: relay_of(worker))
+        os.kill(relay if number == signal.SIGKILL else worker.child.pid, number)
+        poll("a new relay", lambda: relay_of(worker) not in (None, relay))  # noqa: B023
+        ledger.expire_lease()
+        assert ledger.result(ledger.add("again")) == "again"
+    relay = poll("a relay", lambda: relay_of(worker))
+    worker.signal(signal.SIGTERM)
+    assert worker.wait() == 0
+    assert not is_running(relay)
+
+
+def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    proxy.body_bytes_max = 20_000
+    documents = {
+        "not JSON": "'{'",
+        "single worker task": f"""'{{"kind": "{ledger.app}.note", "command": ["true"]}}'""",
+        "larger than": "repeat('x', 3000000)",
+        "colour": """'{"colour": 1,' || substr(document, 2)""",
+    }
+    invalid = {reason: ledger.add("no") for reason in documents}
+    for reason, document in documents.items():
+        ledger.sql(f"UPDATE taskd_outbox SET document = {document} WHERE id = %s", invalid[reason])
+    invalid[""] = invalid.pop("not JSON")
+    invalid |= {"fairness key": ledger.add("no", fair="k" * 5000), "413": ledger.add("x" * 30_000)}
+    ledger.insert(300)
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.wait_for(sent=300, invalid=6)
+    for reason, id in invalid.items():
+        error = failure(ledger, id)
+        assert (error.state, ledger.call("state", id)) == ("failed", "failed")
+        assert reason in error.message
+    status = ledger.outbox("status")
+    assert f"{ledger.app}.note 0 0 300 0 0 6" in " ".join(status.split())
+    assert f"relay:   {ledger.holder()}" in status and invalid["413"] in status
+
+    proxy.body_bytes_max = 100_000
+    assert ledger.outbox("resend", "--invalid").startswith("6 rows")
+    ledger.wait_for(sent=301, invalid=5)
+    assert ledger.outbox("resend", "--since", "1h").startswith("301 rows")
+    ledger.wait_for(sent=301, invalid=5)
+    assert len(tasks(node, f"{ledger.app}.note")) == 301
+    ledger.insert(6000, due="86400")
+    ledger.insert(1, task="trace", due="86400")
+    assert ledger.outbox("cancel", "--kind", f"{ledger.app}.note") == "cancelled 6000 rows\n"
+    assert ledger.outbox("cancel", "--invalid") == "cancelled 5 rows\n"
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '25 h'")
+    ledger.wait_for(scheduled=1)
+    relay.signal(signal.SIGTERM)
+    assert (relay.wait(), ledger.holder()) == (0, None)
+
+
+def test_window_priorities_and_lanes(ledger: Ledger, node: Node) -> None:
+    ledger.insert(50, lane="'low'", priority=-1)
+    ledger.insert(500, lane="'big'")
+    ledger.insert(40, lane="'user' || n")
+    ledger.insert(5, lane="'high'", priority=1)
+    ledger.insert(3, task="trace")
+    ledger.start("relay", SUITE_WINDOW="25")
+
+    def sent() -> dict[str, int]:
+        rows = "FROM taskd_outbox WHERE state = 'sent' AND kind LIKE '%note'"
+        return dict(ledger.sql(f"SELECT left(lane, 4), count(*) {rows} GROUP BY 1"))
+
+    ledger.wait_for(sent=28, ready=570)
+    assert sent() == {"high": 5, "big": 1, "user": 19}
+    for task in tasks(node, f"{ledger.app}.note")[:21]:
+        node.post(f"/v1/tasks/{task['id']}/cancel", {})
+    ledger.wait_for(sent=49, ready=549)
+    assert sent() == {"high": 5, "big": 1, "user": 40}
+
+
+def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    def kill_relay(body: bytes) -> bool:
+        if b'"existing"' in body:
+            relay.signal(signal.SIGKILL)
+        return b'"existing"' in body
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
+    received, cancelled = ledger.add("received", on_lost="fail"), ledger.add("no")
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    relay.wait()
+    assert (ledger.states(), len(tasks(node, f"{ledger.app}.note"))) == ({"ready": 2}, 2)
+    assert ledger.outbox("cancel", "--all") == "cancelled 2 rows\n"
+    ledger.sql("UPDATE taskd_outbox SET state = 'ready', done_at = NULL WHERE id = %s", received)
+
+    # After a long outage, a row that never arrived looks like one whose task has been purged.
+    repeatable, at_most_once, lost = (
+        ledger.add("repeatable"),
+        ledger.add("no", on_lost="fail"),
+        ledger.add("no"),
+    )
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 days'")
+    ledger.call("cancel", lost)
+    assert ledger.call("state", lost) == "cancelling"
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min'")
+    ledger.expire_lease()
+    relay = ledger.start("relay")
+    ledger.wait_for(sent=3, invalid=1, cancelled=1)
+    assert [failure(ledger, id).state for id in (cancelled, lost)] == ["cancelled", "cancelled"]
+    assert "not confirmed" in failure(ledger, at_most_once).message
+    assert f"task {repeatable} may run twice" in relay.output() and received not in relay.output()
+    assert {task["id"] for task in tasks(node, f"{ledger.app}.note")} == {received, cancelled, repeatable}
+
+
+def test_cluster_outage(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger, node: Node) -> None:
+    absent = ledger.env["TASKD_URL"] = f"unix:{tmp_path}/absent"
+    kept, cancelled = ledger.add("kept"), ledger.add("no")
+    isolated = ledger.start("relay")
+    isolated.until("a warning", lambda: absent in isolated.output())
+    ledger.call("cancel", cancelled)
+    assert ledger.states() == {"ready": 1, "cancelled": 1}
+    # The relay that cannot reach the cluster does not keep the lease.
+    ledger.start("relay", TASKD_URL=node.url)
+    ledger.wait_for(sent=1, cancelled=1)
+    assert [task["id"] for task in tasks(node, f"{ledger.app}.note")] == [kept]
+
+
+def test_one_relay_polls_through_pgbouncer(
+    stack: contextlib.ExitStack, tmp_path: Path, postgres: Postgres, ledger: Ledger
+) -> None:
+    port = start_pgbouncer(stack, provided("TASKD_PGBOUNCER"), postgres, tmp_path)
+    ledger.env["SUITE_DATABASE"] = ledger.database.replace(f":{postgres.env['PGPORT']}/", f":{port}/")
+    active = ledger.start("relay")
+    name = poll("a lease", ledger.holder)
+    ledger.start("relay", SUITE_DATABASE=f"{ledger.database}?application_name=standby")
+    poll("a check", lambda: ledger.sql("SELECT 1 FROM taskd_outbox_lease WHERE checks > 0"))
+    poll(
+        "no connection",
+        lambda: not ledger.sql("SELECT 1 FROM pg_stat_activity WHERE application_name = 'standby'"),
+    )
+    for count in range(1, 9):
+        ledger.add(count)
+        ledger.wait_for(sent=count)
+    assert ledger.holder() == name and "retry" not in active.output()
+
+    # A frozen relay holds no locks, and does no harm when it continues.
+    ledger.insert(3000)
+    poll(
+        "a submission",
+        lambda: ledger.sql("SELECT 1 FROM taskd_outbox WHERE attempted_at IS NOT NULL OFFSET 8"),
+    )
+    active.signal(signal.SIGSTOP)
+    ledger.expire_lease()
+    ledger.wait_for(sent=3008)
+    active.signal(signal.SIGCONT)
+    ledger.add("last")
+    ledger.wait_for(sent=3009)
+
+
+def test_denied_and_full_kinds_pause_alone(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger
+) -> None:
+    token, access = json.loads(run([taskd, "token", "new", "app", "-o", "json"])), tmp_path / "access.toml"
+
+    def grant(*names: str) -> None:
+        kinds = json.dumps([f"{ledger.app}.{name}" for name in names])
+        access.write_text(
+            f'operator = ["user:{os.getuid()}"]\n'
+            f'[token.app]\nsha256 = "{token["sha256"]}"\nsubmit = {kinds}\n'
+        )
+        access.chmod(0o644)
+
+    grant("note", "small")
+    settings = {
+        **SETTINGS,
+        "access.file": str(access),
+        "node.socket": str(tmp_path / "s"),
+        "tasks.queue_tasks_max": 400,
+    }
+    node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, settings)))
+    ledger.env |= {"TASKD_URL": node.url, "TASKD_BEARER": token["token"]}
+    denied = ledger.add(task="trace")
+    ledger.insert(1000)
+    relay = ledger.start("relay")
+    relay.until(
+        "two warnings", lambda: all(f"submit {ledger.app}.{n}" in relay.output() for n in ("note", "trace"))
+    )
+    ledger.insert(1, task="small")
+    small = "SELECT id FROM taskd_outbox WHERE kind LIKE '%small' AND state = 'sent'"
+    assert ledger.call("state", poll("the other kind", lambda: ledger.sql(small))[0][0]) == "queued"
+    assert ledger.call("state", denied) == "queued"
+    assert ledger.states().keys() == {"sent", "ready"}
+    poll("the problem", lambda: "problem: the outbox cannot submit" in ledger.outbox("status"))
+    grant("note", "small", "trace")
+    node.process.signal(signal.SIGHUP)
+    poll(
+        "the grant", lambda: ledger.sql("SELECT 1 FROM taskd_outbox WHERE id = %s AND state = 'sent'", denied)
+    )
+
+
+@pytest.mark.parametrize("database", ["postgresql", "sqlite"])
+def test_python_drivers(
+    stack: contextlib.ExitStack, tmp_path: Path, postgres: Postgres, node: Node, database: str
+) -> None:
+    ledger = Ledger(stack, tmp_path, postgres, node.url, "python")
+    url = ledger.env["SUITE_DATABASE"] = (
+        ledger.database if database == "postgresql" else f"sqlite:///{tmp_path}/db"
+    )
+    app = App(ledger.app, url=node.url, token="")
+    outbox, note = Outbox(app, url), app.task(name="note")(lambda value: value)
+    outbox.create_table()
+    outbox.create_table()
+    engine = create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
+    stack.callback(engine.dispose)
+    kept, dropped = {}, []
+    raw = psycopg.connect(url) if database == "postgresql" else sqlite3.connect(tmp_path / "db")
+    connections: list[Any] = [raw, engine.connect(), Session(engine)]
+    for name, connection in enumerate(connections):
+        dropped.append(outbox.add(connection, note.step("no")))
+        connection.rollback()
+        kept[str(name)] = outbox.add(connection, note.using(delay="1ms" if name else None).step(str(name)))
+        connection.commit()
+        connection.close()
+    with pytest.raises(TypeError, match="session of your transaction"):
+        outbox.add(engine, note.step("no"))
+    with pytest.raises(TypeError, match="no chain"):
+        outbox.add(raw, chain(note.step(1), note.step(2)))
+
+    async def add_async(name: str, connection: Any) -> None:
+        with pytest.raises(TypeError, match="aadd"):
+            outbox.add(connection, note.step("no"))
+        dropped.append(await outbox.aadd(connection, note.step("no")))
+        await connection.rollback()
+        kept[name] = await outbox.aadd(connection, note.using(fair=name).step(name))
+        await connection.commit()
+        await connection.close()
+
+    async def main() -> list[Any]:
+        if database == "postgresql":
+            await add_async("psycopg", await psycopg.AsyncConnection.connect(url))
+            for driver in ("psycopg", "asyncpg"):
+                async_engine = create_async_engine(url.replace("postgresql:", f"postgresql+{driver}:"))
+                await add_async(f"{driver} connection", await async_engine.connect())
+                await add_async(f"{driver} session", AsyncSession(async_engine))
+                await async_engine.dispose()
+        cancelled = kept.pop("1")
+        await cancelled.acancel()
+        with pytest.raises(TaskFailed, match="cancelled"):
+            await cancelled.aresult()
+        ledger.start("run", "--pool", "process", "--concurrency", "2")
+        return await asyncio.gather(*(handle.aresult(DEADLINE_S) for handle in kept.values()))
+
+    assert asyncio.run(main()) == list(kept)
+    for handle in dropped:
+        with pytest.raises(ResultExpired):
+            handle.status()
+    assert sorted(note[2] for note in ledger.notes()) == sorted(kept)
+    assert ledger.outbox("resend", "--since", "1h").startswith(f"{len(kept)} rows")
+    assert f"{ledger.app}.note" in ledger.outbox("status")
+
+
+def test_python_test_mode() -> None:
+    app = App("shop", url="unix:/absent")
+    outbox, double = Outbox(app, "sqlite:////absent/db"), app.task(name="double")(lambda number: 2 * number)
+    with app.testing() as testing:
+        outbox.create_table()
+        handle = outbox.add(None, double.step(2))
+        assert [task.state for task in testing.submitted] == ["queued"]
+        assert handle.result() == 4
+
+
+@pytest.mark.parametrize("database", ["postgresql", "sqlite"])
+def test_django(
+    stack: contextlib.ExitStack, tmp_path: Path, postgres: Postgres, node: Node, database: str
+) -> None:
+    ledger = Ledger(stack, tmp_path, postgres, node.url, "python")
+    settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db")}
+    if database == "postgresql":
+        settings = {"ENGINE": "django.db.backends.postgresql", "NAME": ledger.app}
+    env = ledger.env | postgres.env | {"SUITE_DJANGO": json.dumps(settings)}
+    ids = json.loads(run([sys.executable, "ledger_django.py"], ledger.directory, env))
+    assert tasks(node, f"{ledger.app}.default") == []
+    worker = Process(
+        [*COMMANDS["python"], "run", "--django", "ledger_django"], ledger.directory / "log", env=env
+    )
+    stack.callback(worker.close)
+    worker.until("two tasks", lambda: len(tasks(node, f"{ledger.app}.default")) == 2)
+    app = App("client", url=node.url, token="")
+    assert app.results(map(app.handle, ids[:2]), DEADLINE_S) == [2, 8]
+
+
+def test_cluster_of_release_3(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:
+    if platform.machine() != "x86_64":
+        pytest.skip("the released binary is for x86_64")
+    binary = tmp_path / "taskd"
+    binary.write_bytes(lzma.decompress((ROOT / "tests/released/3/taskd.lzma").read_bytes()))
+    binary.chmod(0o755)
+    node = stack.enter_context(contextlib.closing(single_node(binary, tmp_path, SETTINGS)))
+    stack.callback(binary.unlink)
+    ledger.env |= {"TASKD_URL": node.url, "SUITE_WINDOW": "10"}
+    workflow = ledger.add(task="approval")
+    ledger.insert(30)
+    ledger.start("relay")
+    ledger.wait_for(sent=10, ready=20, invalid=1)
+    assert "workflow" in failure(ledger, workflow).message
+    ledger.start("run", "--no-relay")
+    assert ledger.result(ledger.add("last")) == "last"
+
+
+def test_lookups_after_a_fork(ledger: Ledger, node: Node) -> None:
+    app = App(ledger.app, url=node.url, token="")
+    Outbox(app, lambda: psycopg.connect(ledger.database))
+    handle = app.handle(ledger.add("waiting"))
+    assert handle.status().state == "queued"
+    child = multiprocessing.get_context("fork").Process(target=handle.cancel)
+    child.start()
+    child.join(DEADLINE_S)
+    assert (child.exitcode, handle.status().state) == (0, "cancelled")
+    # A connection that the server has closed is replaced.
+    ledger.sql(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
+        "WHERE pid <> pg_backend_pid() AND datname = %s",
+        ledger.app,
+    )
+    assert handle.status().state == "cancelled"

@@ -1,0 +1,123 @@
+"""The cost of a cold backlog. Both tests print their ratios.
+
+Latency: two databases of one server, of which one has the future rows, each have a worker with its relay.
+In each of 300 rounds, both receive one task after a random pause, in random order, and so share the
+machine's noise. The latency lasts from the call of the producer to the start of the handler. The ratio of
+the medians must not exceed 1.5. Every future row has its own lane, and the kind of the due tasks.
+
+Memory: the rows are due at once, each in its own lane. The leader's resident memory is sampled until they
+have all run. The peak in the last quarter must not exceed 1.25 times the peak in the second quarter. The
+leader retains fewer IDs of purged tasks than by default, so that this cache is full after the first
+quarter.
+"""
+
+import contextlib
+import random
+import statistics
+import time
+from pathlib import Path
+
+import pytest
+from conftest import provided
+from harness.cluster import Node, start_keeper
+from harness.outbox import Ledger
+from harness.postgres import Postgres
+from harness.processes import DEADLINE_S
+from harness.sdks import SDKS
+
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("npm_package")]
+
+ROUNDS = 300
+
+
+@pytest.fixture
+def postgres(stack: contextlib.ExitStack, tmp_path: Path) -> Postgres:
+    return Postgres(stack, provided("TASKD_POSTGRES"), tmp_path / "postgres.log", fsync=True)
+
+
+@pytest.fixture
+def node(request: pytest.FixtureRequest, stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> Node:
+    settings = {
+        "coordination.session_timeout": "20s",
+        "tasks.state_retention_count": min(request.config.getoption("--due-rows") // 10, 500_000),
+    }
+    # An embedded keeper would count towards the leader's memory.
+    hosts = start_keeper(stack, taskd, tmp_path, settings)
+    node = Node(taskd, tmp_path, "n1", {**settings, "coordination.hosts": hosts}, None)
+    stack.callback(node.close)
+    node.process.until("the node leads", lambda: node.passes("/leader"))
+    return node
+
+
+def test_future_rows_add_no_latency(
+    request: pytest.FixtureRequest,
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    postgres: Postgres,
+    node: Node,
+) -> None:
+    rows = request.config.getoption("--future-rows")
+    empty, full = ledgers = [Ledger(stack, tmp_path / name, postgres, node.url, "python") for name in "ab"]
+    for ledger in ledgers:
+        ledger.call("create")
+    full.insert(rows, lane="'user' || n", due="86400 + n")
+    full.sql("VACUUM ANALYZE taskd_outbox")
+    full.sql("CHECKPOINT")
+    for sdk in SDKS:
+        workers = [ledger.start("run", sdk=sdk) for ledger in ledgers]
+        latencies: dict[Ledger, list[float]] = {empty: [], full: []}
+        for ledger in ledgers:
+            ledger.expire_lease()
+            ledger.result(ledger.add("warm-up"))
+        for number in range(ROUNDS):
+            for ledger in random.sample(ledgers, 2):
+                time.sleep(0.05 + random.random() / 10)
+                start = time.monotonic()
+                ledger.result(ledger.add(number, fair=f"user{number}"))
+                latencies[ledger].append(ledger.notes()[-1][3] - start)
+        for worker in workers:
+            worker.close()
+        # The median and the 95th percentile.
+        without, among = (statistics.quantiles(latencies[ledger], n=20)[9::9] for ledger in ledgers)
+        print(
+            f"\n{sdk}: median {without[0] * 1000:.0f} ms with an empty table, {among[0] * 1000:.0f} ms with "
+            f"{rows:,} future rows; ratio {among[0] / without[0]:.2f} (p95: {among[1] / without[1]:.2f})"
+        )
+        assert among[0] <= 1.5 * without[0]
+
+
+@pytest.mark.parametrize("sdk", SDKS)
+def test_due_rows_drain_with_level_memory(
+    request: pytest.FixtureRequest,
+    stack: contextlib.ExitStack,
+    tmp_path: Path,
+    postgres: Postgres,
+    node: Node,
+    sdk: str,
+) -> None:
+    rows = request.config.getoption("--due-rows")
+    ledger = Ledger(stack, tmp_path, postgres, node.url, sdk)
+    ledger.call("create")
+    ledger.insert(rows, lane="'user' || n")
+    start = progress_at = time.monotonic()
+    # The relay outpaces the worker, so the window is what limits the memory.
+    ledger.start("run", "--concurrency", "64")
+    peaks, backlog_max, finished = [0] * 4, 0, 0
+    with (ledger.directory / "records").open("rb") as records:
+        while finished < rows:
+            time.sleep(0.25)
+            if count := records.read().count(b"\n"):
+                finished, progress_at = finished + count, time.monotonic()
+            assert time.monotonic() < progress_at + DEADLINE_S, ledger.states()
+            status = Path(f"/proc/{node.process.child.pid}/status").read_text()
+            quarter = min(4 * finished // rows, 3)
+            peaks[quarter] = max(peaks[quarter], int(status.partition("VmRSS:")[2].split()[0]) // 1024)
+            kinds = node.get("/v1/workers")["kinds"]
+            backlog_max = max([backlog_max, *(kind["queued"] + kind["running"] for kind in kinds)])
+    print(
+        f"\n{sdk}: {rows:,} rows at {rows / (time.monotonic() - start):,.0f}/s, at most {backlog_max:,} in "
+        f"the cluster; peak leader memory by quarter: {peaks} MiB, ratio {peaks[3] / peaks[1]:.2f}"
+    )
+    assert len({note[0] for note in ledger.notes()}) == rows
+    assert backlog_max <= 10_000 + 64
+    assert peaks[3] <= 1.25 * peaks[1]
