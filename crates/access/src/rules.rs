@@ -252,8 +252,12 @@ impl Rules {
         for (name, token) in &self.tokens {
             hash.update(format!("{name} {token}\n"));
         }
-        for (entry, Grants { work, submit, run }) in &self.grants {
+        for (entry, Grants { work, submit, run, approve }) in &self.grants {
             hash.update(format!("{entry} {work} {submit} {run}\n"));
+            // Rules without this grant have the same hash as in release 0.3.
+            if !approve.is_empty() {
+                hash.update(format!("approve {approve}\n"));
+            }
         }
         text::hex(&hash.finalize()[..6])
     }

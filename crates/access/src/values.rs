@@ -66,12 +66,16 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
             "work" => grants.work = patterns("work", value)?,
             "submit" => grants.submit = patterns("submit", value)?,
             "run" => grants.run = patterns("run", value)?,
+            "approve" => grants.approve = patterns("approve", value)?,
             "sha256" if is_token => sha256 = Some(text()?.to_ascii_lowercase()),
             "expires" if is_token => expires = Some(text()?),
             other if is_token => {
-                return Err((at, unknown_key(other, &["sha256", "expires", "work", "submit", "run"])));
+                return Err((
+                    at,
+                    unknown_key(other, &["sha256", "expires", "work", "submit", "run", "approve"]),
+                ));
             }
-            other => return Err((at, unknown_key(other, &["work", "submit", "run"]))),
+            other => return Err((at, unknown_key(other, &["work", "submit", "run", "approve"]))),
         }
     }
     let mut table = Table { name: name.to_owned(), token: None, grants: None };
@@ -98,7 +102,8 @@ fn shape(kind: &str, at: usize) -> Slip {
 
 fn patterns(key: &str, value: &Spanned<DeValue<'_>>) -> Result<Patterns, Slip> {
     let mut patterns = Patterns::default();
-    let (is_for_jobs, example) = if key == "run" { (true, "backup") } else { (false, "shop.*") };
+    let (is_for_jobs, example) =
+        if matches!(key, "run" | "approve") { (true, "backup") } else { (false, "shop.*") };
     for item in list(value) {
         let at = item.span().start;
         let DeValue::String(pattern) = item.get_ref() else {

@@ -34,6 +34,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
             })
         }
         ApiResponse::ResumeRun(answer) => of(answer, |plan| (vec![plan.run.to_string()], None)),
+        ApiResponse::Signal(answer) => of(answer, |receipt| (vec![receipt.run.to_string()], None)),
         ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {

@@ -50,7 +50,7 @@ pub(super) use self::operate::{
 };
 pub(super) use self::schedule::{AddArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
-    AckArgs, CancelArgs, LogsArgs, RetryArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
+    AckArgs, CancelArgs, LogsArgs, RetryArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
 };
 pub(super) use self::token::{NewTokenArgs, TokenArgs, TokenCommand};
 use self::values::{duration, path};

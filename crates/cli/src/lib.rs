@@ -100,6 +100,7 @@ pub fn main() -> Exit {
             TaskCommand::Wait(args) => wait::run(client, output, args).await,
             TaskCommand::Retry(args) => task::retry(client, output, args).await,
             TaskCommand::Ack(args) => task::acknowledge(client, output, args).await,
+            TaskCommand::Signal(args) => task::signal(client, output, args).await,
         }),
         Command::Job(args) => {
             on_client(&args.common, async |client, output| job::main(client, output, &args.command).await)

@@ -1,15 +1,16 @@
-//! `taskd task show`, `why`, `cancel`, `retry` and `ack`.
+//! `taskd task show`, `why`, `cancel`, `retry`, `ack` and `signal`.
 
 use std::time::Duration;
 
 use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
+use proto::gate::Signal;
 use proto::job::is_run;
 use proto::placing::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
 use view::Timeline;
 
-use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, TaskId};
+use super::args::{AckArgs, CancelArgs, RetryArgs, ShowArgs, SignalArgs, TaskId};
 use super::failure::Failure;
 use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
 use super::{bulk, node, run, worker};
@@ -87,6 +88,9 @@ fn describe(task: &TaskView) -> String {
     }
     if let Some(step) = &spec.rules().step {
         rows.push(("step", format!("{} of run {}", step.step, step.run)));
+        let gate =
+            step.gate.as_ref().and_then(|gate| run::describe::gate(gate, task.state, task.submitted_ms));
+        rows.extend(gate.map(|text| ("gate", text)));
         rows.extend(step.undoes.as_ref().map(|setup| ("undoes", format!("step {setup}"))));
     }
     if let Some(key) = &spec.idempotency_key {
@@ -379,6 +383,15 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
 pub(super) async fn acknowledge(client: &Client, output: Output, args: &AckArgs) -> Result<Exit, Failure> {
     let task = client.acknowledge(&args.task.id, node::said(args.reason.as_ref())).await?;
     output.finish(|| json(&task), || format!("{}  {}; acknowledged", task.id, task.state))
+}
+
+pub(super) async fn signal(client: &Client, output: Output, args: &SignalArgs) -> Result<Exit, Failure> {
+    let signal = Signal { name: args.name.clone(), value: args.value.clone(), reject: args.reject, by: None };
+    let stored = client.signal(&args.id, signal).await?;
+    let verb = if stored.rejected { "rejected" } else { "sent" };
+    let by = stored.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+    let text = format!("{}  signal {} {verb}{by} at {}", stored.run, stored.name, date(stored.at_ms));
+    output.finish(|| json(&stored), || output::clean(&text).to_string())
 }
 
 fn changed(output: Output, task: &TaskView) -> std::io::Result<()> {

@@ -61,12 +61,13 @@ fn row(event: &Event, first_ms: u64, runner_column: &str) -> (Tone, Vec<String>)
     if event.clock == "node" {
         detail.push_str(&format!("measured by the {}'s clock", runner_column.to_lowercase()));
     }
+    let is_gate = event.what == What::Blocked && event.detail.is_some();
     let cells = vec![
         date(event.at_ms),
         event.at_ms.checked_sub(first_ms).map_or_else(none, |ms| format!("+{}", span(ms))),
         event.attempt.map_or_else(none, |number| number.to_string()),
         event.node.as_ref().map_or_else(none, ToString::to_string),
-        words(event.what).to_owned(),
+        if is_gate { "waiting" } else { words(event.what) }.to_owned(),
         detail,
     ];
     let tone = match event.what {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::api::ListFilter;
+use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::TargetStatus;
 use proto::operate::Said;
@@ -32,6 +33,9 @@ pub trait JobCalls {
 
     /// Resumes a run with options, or only returns the plan for doing so. Requires release 0.4.0.
     fn resume_run(&self, id: &str, options: Resume) -> impl Future<Output = Result<ResumePlan, CallError>>;
+
+    /// Sends a signal to a run or to its waiting step. The node sets [`Signal::by`] to the caller. Requires release 0.4.0.
+    fn signal(&self, id: &str, signal: Signal) -> impl Future<Output = Result<SignalReceipt, CallError>>;
 
     /// Records that a task's failure needs no further attention. The node sets [`Said::by`] to the caller.
     fn acknowledge(&self, id: &str, said: Said) -> impl Future<Output = Result<TaskView, CallError>>;
@@ -65,6 +69,11 @@ impl JobCalls for Client {
     async fn resume_run(&self, id: &str, options: Resume) -> Result<ResumePlan, CallError> {
         let repeat = if options.dry_run { Repeat::Yes } else { Repeat::No };
         self.call_since("0.4.0", TimeLimits::short(), repeat, rpc!(resume_run(id.to_owned(), options))).await
+    }
+
+    async fn signal(&self, id: &str, signal: Signal) -> Result<SignalReceipt, CallError> {
+        // A repetition could approve the next gate with this name.
+        self.call_since("0.4.0", TimeLimits::short(), Repeat::No, rpc!(signal(id.to_owned(), signal))).await
     }
 
     async fn acknowledge(&self, id: &str, said: Said) -> Result<TaskView, CallError> {

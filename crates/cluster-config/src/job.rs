@@ -1,6 +1,7 @@
 //! `[job.NAME]`: the parameters and the steps of a job. `jobs::check` validates the result.
 
 mod branches;
+mod gates;
 mod param;
 mod step;
 

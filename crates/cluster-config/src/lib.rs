@@ -73,6 +73,8 @@ impl ClusterConfig {
             (level::FOURTH, feature)
         } else if self.workload.routes.values().flat_map(Condition::of).next().is_some() {
             (level::FOURTH, "the keys backlog_after, failing_after and degraded_after")
+        } else if self.targets.values().any(notify::config::Target::lists_approvals) {
+            (level::FOURTH, "notifications of approvals")
         } else if self.targets.values().any(notify::config::Target::has_http_extensions) {
             (level::FOURTH, "the keys body, headers, proxy and user of HTTP notification targets")
         } else if !self.workload.jobs.is_empty() {

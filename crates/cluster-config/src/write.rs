@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use proto::job::{Comparison, Job, JobStep, Operand, Param, Test};
-use proto::notify::{Condition, Route};
+use proto::notify::{APPROVAL, Condition, Route};
 use proto::operate::Quota;
 use proto::schedule::{ScheduleName, ScheduleSpec};
 use proto::task::TaskSpec;
@@ -122,7 +122,14 @@ pub(crate) fn param_entries(param: &Param) -> Vec<Entry> {
 /// Returns the keys of a step, including those that it inherits from the job's defaults.
 pub(crate) fn step_entries(step: &JobStep) -> Vec<Entry> {
     let mut all = Entries::default();
-    task(&mut all, &step.task);
+    match &step.gate {
+        Some(gate) => {
+            all.some("signal", gate.signal.as_deref());
+            all.ms(if gate.signal.is_some() { "signal_timeout" } else { "sleep" }, gate.wait_ms);
+            all.some("self_approval", gate.excludes_owner.then_some(false));
+        }
+        None => task(&mut all, &step.task),
+    }
     let after = step.after.iter().map(|dependency| {
         let on = CONDITIONS
             .iter()
@@ -164,7 +171,8 @@ fn comparison(Comparison { operand, test }: &Comparison) -> String {
 /// Returns the keys of a notification target that select its events.
 pub(crate) fn route_entries(route: &Route) -> Vec<Entry> {
     let mut all = Entries::default();
-    all.add("events", route.events.iter().map(|event| event.as_str()).collect::<Vec<_>>());
+    let events = route.events.iter().map(|event| event.as_str());
+    all.add("events", events.chain(route.wants_approvals().then_some(APPROVAL)).collect::<Vec<_>>());
     all.list("schedules", &route.schedules);
     all.list("jobs", &route.jobs);
     all.list("kinds", &route.kinds);

@@ -4,6 +4,7 @@ mod branches;
 mod cleanups;
 mod commands;
 mod dependencies;
+mod gates;
 mod placeholders;
 mod programs;
 
@@ -108,6 +109,7 @@ pub fn check(job: &Job) -> Vec<Problem> {
         check_step(step, &mut report);
         placeholders::check(job, step, &mut report);
         branches::check(job, step, &mut report);
+        gates::check(job, step, &mut report);
     }
     cleanups::check(job, &mut report);
     dependencies::check(job, &mut report);
@@ -200,6 +202,7 @@ fn check_step(step: &JobStep, report: &mut Report) {
     report.add_all([
         (!is_step_name(&step.name), "step", invalid_name),
         (runs_job, "job", "a step cannot run another job"),
+        (rules.workflow, "workflow", "a step cannot be a workflow"),
         (is_unique, "unique", "a step cannot have a unique key or a debounce delay: use a lock"),
         (
             rules.start_at_ms.is_some(),

@@ -32,6 +32,7 @@ use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
 use proto::failures::{FailureList, GroupScope};
+use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::level::{self, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
@@ -469,6 +470,11 @@ impl Api for ApiServer {
     async fn resume_run(self, context: Context, via: Via, id: String, options: Resume) -> Result<ResumePlan> {
         self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::RUN_OPTIONS_ARE)).await?;
         at_leader!(self, context, via, Write, resume_run(id, options), "resumed")
+    }
+
+    async fn signal(self, context: Context, via: Via, id: String, signal: Signal) -> Result<SignalReceipt> {
+        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::GATES_ARE)).await?;
+        at_leader!(self, context, via, Write, signal(id, signal), "signalled")
     }
 
     async fn acknowledge(self, context: Context, via: Via, id: String, said: Said) -> Result<TaskView> {

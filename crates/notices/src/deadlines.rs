@@ -100,6 +100,14 @@ impl Notices {
         }
     }
 
+    /// Resumes the checks of a step's run for stalls, which pause while the run only waits at gates.
+    pub(crate) fn watch_run_of(&mut self, engine: &Engine, step: TaskId) {
+        let run = engine.db().get(step).and_then(Task::step_of).map(|of| of.run);
+        if let Some(run) = run.filter(|run| !self.stalls.by_task.contains_key(run)) {
+            self.stalls.set(run, engine.db().wall_ms());
+        }
+    }
+
     /// Reports the runs that have become late, stalled or overlong, and the conditions of kinds.
     pub fn report_deadlines(&mut self, engine: &mut Control<'_>, now: Now) {
         self.observe(engine);

@@ -1,13 +1,15 @@
 //! Turns events into notices.
 
+use std::time::Duration;
+
 use proto::notify::{Event, Notice};
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_engine::Control;
+use task_engine::{Control, span};
 use task_store::{EventCursor, MissedTicks, Moved, Owner, TaskEvent};
 
 use crate::Notices;
-use crate::reasons::outcome;
+use crate::reasons::{outcome, step_names};
 use crate::routing::{Scope, new_notice, scope_of, task_notice};
 
 impl Notices {
@@ -25,12 +27,17 @@ impl Notices {
         for event in Vec::from(events) {
             match event {
                 TaskEvent::Moved(_, Moved { task, from: None, to, .. }) if !to.is_final() => {
-                    self.report_late(engine, task, 0)
+                    self.report_late(engine, task, 0);
+                    self.report_gate(engine, task);
+                    self.watch_run_of(engine, task);
                 }
                 TaskEvent::Moved(_, Moved { task, to: TaskState::Running, .. }) => {
                     self.watch_duration(engine, task)
                 }
-                TaskEvent::Finished(id, _) => self.finished.push(id),
+                TaskEvent::Finished(id, _) => {
+                    self.finished.push(id);
+                    self.watch_run_of(engine, id);
+                }
                 TaskEvent::Output(id, tail) => self.report_output(engine, id, &tail),
                 TaskEvent::TicksMissed(ticks) => self.report_missed(engine, *ticks),
                 TaskEvent::ScheduleRemoved(name) => {
@@ -39,6 +46,22 @@ impl Notices {
                 _ => {}
             }
         }
+    }
+
+    /// Reports that a step of a job has begun to wait for an approval. The signals of workflows come from applications.
+    fn report_gate(&mut self, engine: &mut Control<'_>, id: TaskId) {
+        let Some(task) = engine.db().get(id).filter(|task| !task.state().is_final()) else { return };
+        let Some(gate) = task.step_of().filter(|of| of.job.is_some()).and(task.gate()) else { return };
+        let (Some(name), Some(run)) = (&gate.signal, engine.db().run_of(task)) else { return };
+        let within = gate.wait_ms.map(|ms| format!(" within {}", span(Duration::from_millis(ms))));
+        let reason = format!(
+            "{} needs an approval{}: taskd task signal {id} {name}",
+            step_names(&[task]),
+            within.unwrap_or_default()
+        );
+        let scope = scope_of(engine, run);
+        let notice = task_notice(engine, Event::Late, run, &scope, &reason);
+        self.raise(engine, &Notice { is_approval: true, ..notice }, |route| scope.is_in(route));
     }
 
     fn report_missed(&mut self, engine: &mut Control<'_>, ticks: MissedTicks) {
@@ -60,25 +83,28 @@ impl Notices {
             let Some(task) = engine.db().get(id).filter(|task| task.step_of().is_none()) else { continue };
             let (scope, state) = (scope_of(engine, task), task.state());
             let is_routed = self.routes.values().any(|route| scope.is_in(route));
-            if !is_routed || !state.is_failure() && state != TaskState::Succeeded {
+            // The note of a run whose cleanups were skipped names the setups that remain in effect.
+            let is_unclean = task.run.as_ref().is_some_and(|run| run.skips_cleanup) && task.note.is_some();
+            let has_failed = state.is_failure() || is_unclean;
+            if !is_routed || !has_failed && state != TaskState::Succeeded {
                 continue;
             }
-            let event = if state.is_failure() { Event::Failed } else { Event::Succeeded };
+            let event = if has_failed { Event::Failed } else { Event::Succeeded };
             let mut notice = task_notice(engine, event, task, &scope, "");
             notice.reason = outcome(engine, task);
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
             self.raise(engine, &notice, |route| scope.is_in(route));
             match scope.series() {
-                Some(series) if state.is_failure() && !engine.db().has_entry(Owner::Failing, &series) => {
+                Some(series) if has_failed && !engine.db().has_entry(Owner::Failing, &series) => {
                     engine.put_entry(Owner::Failing, &series, &());
                 }
-                Some(series) if !state.is_failure() && engine.remove_entry(Owner::Failing, &series) => {
+                Some(series) if !has_failed && engine.remove_entry(Owner::Failing, &series) => {
                     let reason = "a run succeeded after the previous run had failed".to_owned();
                     self.raise(engine, &Notice { event: Event::Recovered, reason, ..notice }, |route| {
                         scope.is_in(route)
                     });
                 }
-                _ if !state.is_failure() => self.report_end_of_stall(engine, id, &scope, notice),
+                _ if !has_failed => self.report_end_of_stall(engine, id, &scope, notice),
                 _ => {}
             }
         }

@@ -1,5 +1,7 @@
 //! The reason in the notice of a finished task.
 
+use std::collections::BTreeMap;
+
 use proto::task::TaskState;
 use task_engine::{Engine, last_end, why_finished};
 use task_store::Task;
@@ -9,7 +11,7 @@ use crate::routing::REASON_BYTES_MAX;
 /// Maximum length of a list of steps, in bytes.
 const NAMES_BYTES_MAX: usize = 1_200;
 
-/// Describes an outcome. The error comes first, and a run with several failures names each of them.
+/// Describes an outcome. The error comes first, and a run with several failures names each of them, except allowed ones.
 pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
     let reason = if task.note.is_none()
         && task.run.is_none()
@@ -21,8 +23,17 @@ pub(crate) fn outcome(engine: &Engine, task: &Task) -> String {
     };
     let reason = text::excerpt(&reason, REASON_BYTES_MAX);
     let Some(run) = task.run.as_ref().filter(|_| task.state().is_failure()) else { return reason };
+    // A workflow has no definition, and its code decides which failures matter.
+    let steps = engine.definition(task.id()).unwrap_or_default().job.steps;
+    let allowed: BTreeMap<_, _> =
+        steps.iter().filter_map(|it| Some((&it.name, it.allow_failure.as_ref()?))).collect();
     let has_failed = |step: &&Task| {
-        step.first_outcome().is_failure() && step.step_of().is_some_and(|of| of.round == run.round)
+        let state = step.first_outcome();
+        let is_allowed = |name| allowed.get(name).is_some_and(|it| it.include(state, step.exit_code(state)));
+        state.is_failure()
+            && step
+                .step_of()
+                .is_some_and(|of| of.round == run.round && of.workflow.is_none() && !is_allowed(&of.step))
     };
     let failed: Vec<_> = engine.db().steps_of(task).filter(has_failed).collect();
     if failed.len() > 1 { format!("{reason}; all failures: {}", step_names(&failed)) } else { reason }

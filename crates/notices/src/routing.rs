@@ -123,9 +123,10 @@ impl Notices {
         selects: impl Fn(&Route) -> bool,
     ) {
         let Notices { routes, outbox, .. } = self;
-        for (target, route) in
-            routes.iter().filter(|(_, route)| route.events.contains(&notice.event) && selects(route))
-        {
+        let subscribes = |route: &Route| {
+            if notice.is_approval { route.wants_approvals() } else { route.events.contains(&notice.event) }
+        };
+        for (target, route) in routes.iter().filter(|(_, route)| subscribes(route) && selects(route)) {
             let mut notice = notice.clone();
             notice.output.take_if(|_| !route.output);
             outbox.push(engine, target, notice);
@@ -190,6 +191,7 @@ pub(crate) fn new_notice(engine: &Engine, event: Event, subject: String, reason:
         condition: None,
         deferred: Vec::new(),
         merged_id: None,
+        is_approval: false,
     }
 }
 

@@ -49,6 +49,14 @@ impl Notices {
     /// Reports the steps of a run that have become late, and sets the time of the next check.
     pub(crate) fn report_stalls(&mut self, engine: &mut Control<'_>, now: Now, id: TaskId) {
         let Some(run) = engine.db().get(id).filter(|run| run.state() == TaskState::Running) else { return };
+        let mut open = engine.db().unfinished_steps(id).filter_map(|step| engine.db().get(step)).peekable();
+        // Workflows are too numerous to report one by one. The backlogs of their kinds show the same problems.
+        if open.peek().is_some() && open.all(|step| step.gate().is_some())
+            || run.spec.rules().workflow && run.spec.origin.is_none()
+        {
+            return;
+        }
+        drop(open);
         let scope = scope_of(engine, run);
         let limits: Vec<_> = self.routes.values().filter_map(|route| limit_ms(route, &scope)).collect();
         let Some(mut next_ms) = limits.iter().copied().min() else { return };
@@ -110,6 +118,7 @@ fn idle_steps<'a>(engine: &'a Engine, run: &Task) -> BTreeMap<&'a str, Step<'a>>
         let step = steps.entry(&of.step).or_default();
         match task.state() {
             TaskState::Running | TaskState::Cancelling => step.is_running = true,
+            TaskState::Blocked if task.gate().is_some() => {}
             state if state.is_final() => {
                 step.progress_ms = step.progress_ms.max(task.finished_ms.unwrap_or(0))
             }

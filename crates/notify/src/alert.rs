@@ -18,7 +18,7 @@ pub(crate) fn key(notice: &Notice) -> String {
         _ if subject == VARIOUS => format!("{}/{subject}", notice.id),
         // No event resolves these, and their open alert must not absorb a later failure.
         Event::Output | Event::Missed | Event::Late | Event::Overlong | Event::VipMoved => {
-            format!("{}/{subject}", notice.event)
+            format!("{}/{subject}", notice.name())
         }
         _ => subject,
     }

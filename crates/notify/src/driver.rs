@@ -189,7 +189,9 @@ impl Driver {
         let status = |(name, slot): (&String, &Slot)| {
             let &TargetState { pending, discarded, discarded_ms, .. } = slot.stored.as_ref()?;
             let Status { delivered_ms, error, summary, failing_since_ms, .. } = slot.status.borrow().clone();
-            let conditions = Condition::of(&slot.target.route).map(|it| it.as_str().to_owned());
+            let conditions = Condition::of(&slot.target.route).map(Condition::as_str);
+            let approval = slot.target.route.wants_approvals().then_some(proto::notify::APPROVAL);
+            let conditions = approval.into_iter().chain(conditions).map(str::to_owned);
             Some(TargetStatus {
                 name: name.clone(),
                 method: slot.target.method.name().to_owned(),

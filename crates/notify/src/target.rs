@@ -17,6 +17,8 @@ pub struct Target {
     pub route: Route,
     /// The events that are delivered. The route of a ping also includes `failed`, which cancels an undelivered success.
     pub(crate) events: BTreeSet<Event>,
+    /// Whether the configuration names the event `approval`.
+    pub(crate) lists_approvals: bool,
     pub(crate) method: Method,
     /// The minimum time between two messages.
     pub(crate) interval: Duration,
@@ -122,6 +124,11 @@ pub(crate) fn recipient_id(recipient: &Mailbox) -> u32 {
 }
 
 impl Target {
+    /// Returns true if the configuration names the event `approval`, which releases before 0.4.0 reject.
+    pub const fn lists_approvals(&self) -> bool {
+        self.lists_approvals
+    }
+
     /// Returns the target with only the `deferred` recipients, if any are given. Returns `None` if all of them were removed.
     pub(crate) fn restricted_to(&self, deferred: &[u32]) -> Option<Self> {
         let mut target = self.clone();

@@ -22,6 +22,7 @@ use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
 use crate::failures::{FailureList, GroupScope};
+use crate::gate::{Signal, SignalReceipt};
 use crate::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use crate::level::{FinishUpgrade, UpgradeFinished};
 use crate::notify::TargetStatus;
@@ -282,6 +283,11 @@ declare_api! {
     /// Requires feature level 4.
     #[rpc(ResumeRun, need = Operate, audit = (!options.dry_run).then(|| describe::resume(id, options)), denied = on([id]))]
     async fn resume_run(via: Via, id: String, options: Resume) -> Result<ResumePlan, ApiError>;
+
+    /// Approves or rejects a step of a run, or stores a signal for a workflow. `id` is that of the run or of the waiting step.
+    /// Repeating the call is safe unless the run waits for the same signal again. Requires feature level 4.
+    #[rpc(Signal, need = Signal, audit = describe::signal(id, signal))]
+    async fn signal(via: Via, id: String, signal: Signal) -> Result<SignalReceipt, ApiError>;
 
     /// Records that a task's failure needs no further attention. Repeating the call is safe. Requires feature level 3.
     #[rpc(Acknowledge, need = OwnTask, audit = on([id]).detail(said.reason.clone()))]

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::branches::{AllowedFailures, Comparison, Operand, Test};
 pub use self::resume::{PlannedStep, Resume, ResumePlan, StepAction};
+use crate::gate::Gate;
 use crate::ids::label_id;
 use crate::progress::Progress;
 use crate::schedule::ScheduleName;
@@ -38,10 +39,10 @@ label_id!(
     "job name"
 );
 
-/// Returns true if the task is a run: it runs a job, or runs on all nodes.
+/// Returns true if the task is a run: it runs a job, is a workflow, or runs on all nodes.
 pub fn is_run(spec: &TaskSpec) -> bool {
     let rules = spec.rules();
-    rules.job.is_some() || rules.fan_out.as_ref().is_some_and(|fan_out| fan_out.all_nodes)
+    rules.job.is_some() || rules.workflow || rules.fan_out.as_ref().is_some_and(|fan_out| fan_out.all_nodes)
 }
 
 /// Parses the payload of a task that runs a job.
@@ -149,6 +150,9 @@ pub struct JobStep {
     /// The format in which the command's standard output becomes the step's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capture: Option<Capture>,
+    /// The time or the signal that the step waits for, instead of running anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<Gate>,
     /// The task to create, with placeholders.
     #[serde(serialize_with = "crate::task::without_defaults")]
     pub task: TaskSpec,
@@ -165,6 +169,7 @@ impl JobStep {
             when: Vec::new(),
             allow_failure: None,
             capture: None,
+            gate: None,
             task,
         }
     }
@@ -235,17 +240,34 @@ pub struct StepOf {
     /// The number of times that the run had been retried when the task was created.
     #[serde(default)]
     pub round: u32,
-    /// The step that the task undoes, if the task is a cleanup.
+    /// The step that the task undoes, if the task is a cleanup. In a workflow, it is the workflow's kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
     /// Whether another step undoes this step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_cleanup: bool,
+    /// The time or the signal that the task waits for, if it is a sleep or an approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<Box<Gate>>,
+    /// The kind of the run, if that is a workflow. `step` is empty for the tasks that decide its next steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<Box<str>>,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
 pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf {
-    StepOf { run, job, step, index: None, node: None, round: 0, undoes: None, has_cleanup: false }
+    StepOf {
+        run,
+        job,
+        step,
+        index: None,
+        node: None,
+        round: 0,
+        undoes: None,
+        has_cleanup: false,
+        gate: None,
+        workflow: None,
+    }
 }
 
 /// The jobs of the cluster.
@@ -437,4 +459,10 @@ pub struct StepTask {
     /// The result as JSON, truncated to 512 bytes. The task itself has the whole result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
+    /// The time or the signal that the task waits for, if it is a sleep or an approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<Box<Gate>>,
+    /// Whether the task is waiting for a signal that the caller may send.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_signal: bool,
 }

@@ -71,6 +71,9 @@ pub const JOBS_ARE: &str = "jobs";
 /// [`Levels::require`].
 pub const RUN_OPTIONS_ARE: &str = "the options for cancelling and resuming runs";
 
+/// Description of [gates](crate::gate), which require [`FOURTH`], as an argument for [`Levels::require`].
+pub const GATES_ARE: &str = "sleeps and signals";
+
 /// Name of the archive's features in messages.
 pub const HISTORY_ARE: &str = "history and trends";
 
@@ -85,6 +88,7 @@ pub fn of_task(spec: &TaskSpec) -> Option<(u32, &'static str)> {
     let rules = spec.rules();
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
+        (rules.workflow, FOURTH, "workflows"),
         (rules.on_failure_kind.is_some(), FOURTH, "failure callbacks (on_failure_kind)"),
         (rules.worker, THIRD, WORKERS_ARE),
         (rules.keys.is_some(), THIRD, QUEUE_KEYS_ARE),
@@ -108,6 +112,7 @@ pub fn fourth_level_key(step: &JobStep) -> Option<&'static str> {
         (!step.when.is_empty(), "conditional steps (when)"),
         (step.allow_failure.is_some(), "allowed failures (allow_failure)"),
         (step.after.iter().any(|it| it.or_skipped), "dependencies with the condition success_or_skipped"),
+        (step.gate.is_some(), GATES_ARE),
         (step.capture.is_some(), "results from standard output (capture)"),
     ];
     keys.into_iter().find_map(|(is_used, what)| is_used.then_some(what))

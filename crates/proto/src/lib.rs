@@ -21,6 +21,7 @@ pub mod failsafe;
 pub mod failures;
 pub mod filter;
 pub mod finding;
+pub mod gate;
 pub mod hello;
 pub mod history;
 pub mod hook;
@@ -43,6 +44,7 @@ pub mod status;
 pub mod task;
 pub mod vip;
 pub mod worker;
+pub mod workflow;
 
 pub use ids::{
     AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, InvalidId, NodeId, ScheduleId, TaskId,

@@ -13,6 +13,13 @@ pub const TARGETS_MAX: usize = 200;
 /// The subject of a notice that represents events of different subjects.
 pub const VARIOUS: &str = "multiple subjects";
 
+/// The name of the event that a run is waiting for an approval. Its notices have the type [`Event::Late`].
+pub const APPROVAL: &str = "approval";
+
+/// The default events of every target except a ping, in addition to [`APPROVAL`].
+pub const RUN_EVENTS: [Event; 5] =
+    [Event::Failed, Event::Recovered, Event::Missed, Event::Late, Event::Overlong];
+
 /// The type of an event that a target can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -160,6 +167,16 @@ pub struct Route {
     /// The time after which a degraded cluster is reported, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub degraded_after_ms: Option<u64>,
+    /// Whether the target receives [`APPROVAL`], unless that follows from `events`. A default route is thus stored as in release 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<bool>,
+}
+
+impl Route {
+    /// Returns true if the target receives [`APPROVAL`].
+    pub fn wants_approvals(&self) -> bool {
+        self.approval.unwrap_or_else(|| RUN_EVENTS.iter().all(|event| self.events.contains(event)))
+    }
 }
 
 /// An event that has yet to be delivered to one target.
@@ -205,6 +222,9 @@ pub struct Notice {
     /// The ID that the latest merged event would have had as a notice of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merged_id: Option<u64>,
+    /// Whether the notice reports that a run is waiting for an approval.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_approval: bool,
 }
 
 impl Notice {
@@ -215,7 +235,11 @@ impl Notice {
 
     /// Returns the name of the event in messages.
     pub fn name(&self) -> &'static str {
-        self.condition.map_or(self.event.as_str(), Condition::as_str)
+        if self.is_approval {
+            APPROVAL
+        } else {
+            self.condition.map_or(self.event.as_str(), Condition::as_str)
+        }
     }
 
     /// Removes the output, and records that in the reason.

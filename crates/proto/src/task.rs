@@ -113,6 +113,7 @@ impl TaskSpec {
             on_failure: None,
             on_failure_kind: None,
             worker: false,
+            workflow: false,
             keys: None,
             job: None,
             fan_out: None,

@@ -11,6 +11,7 @@ use crate::job::StepOf;
 use crate::operate::Said;
 use crate::schedule::Origin;
 use crate::task::{TaskSpec, TaskState};
+use crate::workflow::{DECISION_BYTES_MAX, Decision, RawDecision, Replay};
 use crate::{AttemptId, Incarnation, NodeId, TaskId};
 
 /// The maximum size of a result, in bytes.
@@ -147,6 +148,14 @@ pub struct WorkerEnd {
     /// The last log records of an unsuccessful attempt. At most 4 KiB are stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
+    /// The next steps or the outcome of a workflow, if the attempt is a successful decision. See the worker protocol.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Object))]
+    pub decision: Option<RawDecision>,
+    /// The parsed decision, or the reason why it is invalid. The receiving node sets this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<Object>, ignore))]
+    pub decided: Option<Box<Result<Decision, String>>>,
 }
 
 /// The outcome of an attempt on a worker.
@@ -256,6 +265,9 @@ pub struct WorkerStart {
     /// The failed task, if this task is its callback. `payload` is then that task's payload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<TaskResult>>,
+    /// The recorded state of the workflow, if this task decides its next steps. `payload` and `inputs` are then the workflow's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<Box<Replay>>,
 }
 
 /// The final state of a task, with its result or error.
@@ -411,7 +423,10 @@ impl SyncRequest {
     /// # Errors
     /// Returns a message that names the first limit that is exceeded.
     pub fn check(&self) -> Result<(), String> {
-        let results = self.ends.iter().filter_map(|end| end.result.as_ref()).map(String::len).sum();
+        // A decision above its own limit fails only its attempt.
+        let decisions = self.ends.iter().filter_map(|end| Some(end.decision.as_ref()?.0.get().len()));
+        let results = self.ends.iter().filter_map(|end| end.result.as_ref()).map(String::len);
+        let results = results.chain(decisions.filter(|bytes| *bytes <= DECISION_BYTES_MAX)).sum();
         let label_bytes = |part: fn((&String, &String)) -> usize| self.labels.iter().map(part).max();
         let limits = [
             ("slots", self.slots as usize, SLOTS_MAX as usize),

@@ -16,7 +16,7 @@ pub fn examine_jobs(engine: &Engine, jobs: &BTreeMap<JobName, Job>) -> (Vec<Stri
     let (mut problems, mut bytes) = (Vec::new(), 0);
     for (name, job) in jobs.iter().filter(|(name, job)| !has_same_job(engine, name, job)) {
         bytes += Database::entry_bytes(job);
-        for step in &job.steps {
+        for step in job.steps.iter().filter(|step| step.gate.is_none()) {
             let fits = check_record_size(&step.task, job::PAYLOAD_BYTES_MAX);
             if let Err(error) = fits
                 .and_then(|()| engine.check_kind_of(&step.task))

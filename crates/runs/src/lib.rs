@@ -20,6 +20,7 @@
 mod configure;
 mod context;
 mod finish;
+mod gates;
 mod load;
 mod nodes;
 mod resume;
@@ -40,6 +41,7 @@ use task_store::EventCursor;
 use self::nodes::Roster;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
+pub use self::gates::{signal, why_gate};
 pub use self::nodes::Health;
 pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};

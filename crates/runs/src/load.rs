@@ -139,15 +139,7 @@ pub(crate) fn first_outcome(task: &Task) -> Outcome {
 }
 
 fn outcome(task: &Task, state: TaskState) -> Outcome {
-    let exit_code = match state {
-        TaskState::Succeeded => Some(0),
-        // A note gives another cause, and the code 0 is from a late report.
-        TaskState::Failed | TaskState::Dead if task.note.is_none() => {
-            task.attempts.last().and_then(|it| it.end.as_ref()?.exit_code()).filter(|code| *code != 0)
-        }
-        _ => None,
-    };
-    Outcome { state, exit_code }
+    Outcome { state, exit_code: task.exit_code(state) }
 }
 
 /// Returns the step with this name, or an error that suggests another.

@@ -192,7 +192,12 @@ fn replace_definition(
 fn has_same_role(old: &JobStep, new: &JobStep) -> bool {
     // The dependencies of a cleanup follow from the other steps.
     let has_same_conditions = new.undoes.is_some() || old.after == new.after && old.when == new.when;
-    has_same_conditions && has_same_items(old, new) && old.undoes == new.undoes && old.capture == new.capture
+    let approval = |step: &JobStep| step.gate.as_ref().map(|gate| (gate.signal.clone(), gate.excludes_owner));
+    has_same_conditions
+        && approval(old) == approval(new)
+        && has_same_items(old, new)
+        && old.undoes == new.undoes
+        && old.capture == new.capture
 }
 
 fn has_same_items(old: &JobStep, new: &JobStep) -> bool {

@@ -11,6 +11,7 @@ use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
 use crate::finish::finish_run;
+use crate::gates::with_open_gate;
 use crate::load::{first_outcome, is_on_all_nodes, load_run, mode, prepare_stored};
 use crate::nodes::nodes_entry;
 use crate::resume::next_record;
@@ -134,7 +135,7 @@ impl Runs {
         } else if *work == 0 {
             self.due.insert(position);
         }
-        engine.annotate(id, Annotation::Progress(progress(&active.run)));
+        engine.annotate(id, Annotation::Progress(with_open_gate(&active.run, progress(&active.run))));
         self.active.insert(id, active);
     }
 

@@ -14,6 +14,7 @@ use text::excerpt;
 
 use crate::Runs;
 use crate::finish::step_failure;
+use crate::gates::why_gate;
 use crate::load::{find_step, load_run};
 use crate::steps::progress;
 
@@ -91,7 +92,8 @@ impl Runs {
     ) -> Reason {
         let Some(active) = self.active.get(&task.id()) else { return why_run_waits(engine, now, task) };
         let open = || active.run.open().filter_map(|(id, _)| engine.db().get(id));
-        let Some(step) = open().min_by_key(|step| step.order()) else {
+        let needs_signal = |step: &Task| step.gate().is_some_and(|gate| gate.signal.is_some());
+        let Some(step) = open().min_by_key(|step| (!needs_signal(step), step.order())) else {
             return match &active.obstacle {
                 Some((obstacle, _)) => (
                     format!("cannot create the next step: {obstacle}"),
@@ -122,7 +124,8 @@ impl Runs {
         let setup = step.step_of().and_then(|of| of.undoes.as_ref());
         let name =
             setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
-        (format!("{lead}; {name}: {why}"), Some(format!("taskd job status {}", task.id())))
+        let hint = why_gate(now, step).and_then(|(_, hint)| hint);
+        (format!("{lead}; {name}: {why}"), hint.or_else(|| Some(format!("taskd job status {}", task.id()))))
     }
 }
 
@@ -183,22 +186,8 @@ fn step_view(
     let is_resumed = all.clone().any(|task| is_current(&task));
     let all = all.filter(move |task| !is_resumed || is_current(task));
     let tasks = listed.into_iter().filter_map(|(index, id, end)| {
-        let task = engine.db().get(id)?;
-        let pinned = task.step_of().and_then(|of| of.node.clone());
-        Some(StepTask {
-            id,
-            index,
-            item: run.item(step, index).map(|item| excerpt(&item, ITEM_BYTES_MAX)),
-            node: pinned.or_else(|| task.attempts.last().map(|attempt| attempt.node.clone())),
-            state: end.unwrap_or(task.state()),
-            attempt_count: task.attempt_count,
-            submitted_ms: task.submitted_ms,
-            started_ms: first_start_ms(task),
-            finished_ms: task.finished_ms,
-            progress: task.progress().cloned(),
-            reason: end.filter(|end| *end != TaskState::Succeeded).map(|_| step_failure(task)),
-            result: engine.step_result(id).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
-        })
+        let item = run.item(step, index).map(|item| excerpt(&item, ITEM_BYTES_MAX));
+        Some(StepTask { index, item, ..step_task(engine, engine.db().get(id)?, end) })
     });
     StepView {
         step: jobs::outline(&run.job().steps[step]),
@@ -212,6 +201,27 @@ fn step_view(
         finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
         tasks: tasks.collect(),
         remaining_nodes: run.remaining_nodes(step).take(NODES_MAX).cloned().collect(),
+    }
+}
+
+/// Describes the task of a plain step. `end` is the outcome that its run has recorded.
+pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) -> StepTask {
+    let pinned = task.step_of().and_then(|of| of.node.clone());
+    StepTask {
+        id: task.id(),
+        index: 0,
+        item: None,
+        node: pinned.or_else(|| task.attempts.last().map(|attempt| attempt.node.clone())),
+        state: end.unwrap_or(task.state()),
+        attempt_count: task.attempt_count,
+        submitted_ms: task.submitted_ms,
+        started_ms: first_start_ms(task),
+        finished_ms: task.finished_ms,
+        progress: task.progress().cloned(),
+        reason: end.filter(|end| *end != TaskState::Succeeded).map(|_| step_failure(task)),
+        result: engine.step_result(task.id()).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
+        gate: task.gate().cloned().map(Box::new),
+        may_signal: false,
     }
 }
 
@@ -273,4 +283,5 @@ fn first_start_ms(task: &Task) -> Option<u64> {
         .iter()
         .find(|attempt| !task.never_started(attempt.number))
         .map(|attempt| attempt.assigned_ms)
+        .or_else(|| task.gate().map(|_| task.submitted_ms))
 }

@@ -216,11 +216,16 @@ impl Schedules {
                 .filter_map(|run| run.as_recent_run()?.took_ms);
             run.spec.run_timeout_ms.unwrap_or_else(|| took.max().unwrap_or(0).saturating_mul(HUNG_FACTOR))
         };
-        let took_ms = now.wall_ms.saturating_sub(assigned_ms(run));
+        let is_long = |since_ms: u64| {
+            let took_ms = now.wall_ms.saturating_sub(since_ms);
+            took_ms >= OVERDUE_MS && took_ms > expected_ms()
+        };
+        // A run that waits at a gate is not hung, however long that takes.
+        let gates = engine.db().steps_of(run).filter(|step| step.gate().is_some());
         matches!(run.state(), TaskState::Running | TaskState::Cancelling)
-            && took_ms >= OVERDUE_MS
-            && took_ms > expected_ms()
+            && is_long(assigned_ms(run))
             && self.ticks_skipped(engine, schedule) >= TICKS_MIN
+            && gates.map(|gate| gate.finished_ms.unwrap_or(now.wall_ms)).max().is_none_or(is_long)
     }
 
     /// Returns the number of ticks that were skipped for a run that is still unfinished.
@@ -249,6 +254,7 @@ impl Schedules {
 /// Returns true if a run is due and has no attempt. That includes a run that workers have declined.
 fn is_waiting(engine: &Engine, run: &Task) -> bool {
     matches!(run.state(), TaskState::Queued | TaskState::Retrying | TaskState::Blocked)
+        && run.gate().is_none()
         && (run.state() == TaskState::Queued || engine.waiting().delayed_until(run.id()).is_none())
 }
 

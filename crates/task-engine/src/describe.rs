@@ -29,6 +29,11 @@ pub fn why_finished(task: &Task) -> (String, Option<String>) {
         TaskState::Succeeded if task.has_lost_result() => {
             ("the task succeeded, but the task log had no room for its result".to_owned(), retry)
         }
+        TaskState::Succeeded if let Some(gate) = task.gate() => {
+            let by = gate.received.as_ref().and_then(|it| it.by.as_ref()).map(|by| format!(" from {by}"));
+            let signal = |name| format!("signal {name} arrived{}", by.unwrap_or_default());
+            (gate.signal.as_ref().map_or_else(|| "the sleep has ended".to_owned(), signal), None)
+        }
         TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
         TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
         TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),

@@ -22,7 +22,7 @@ pub enum Effect {
 /// The action of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// The task's delay is over, so it can be queued.
+    /// The task's delay is over, so it can be queued, or the time of a gate has passed.
     Due(TaskId),
     /// The task has waited for as long as its queue timeout allows.
     QueueDeadline(TaskId),

@@ -9,6 +9,7 @@ mod cancellation;
 pub(crate) mod control;
 mod dispatch;
 mod fences;
+mod gates;
 mod heartbeats;
 pub(crate) mod hook_dispatch;
 pub(crate) mod hook_environment;
@@ -211,6 +212,7 @@ impl Engine {
         }
         for id in blocked {
             engine.recover_blocked(id);
+            engine.await_gate(now, id);
         }
         for (id, attempt) in running {
             if !engine.db.get(id.task).is_some_and(Task::is_for_worker) {

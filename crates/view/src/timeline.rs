@@ -97,7 +97,9 @@ impl Timeline {
         let submitted = Event { detail: origin, by, ..event(task.submitted_ms, What::Submitted) };
         add((task.submitted_ms, 0), submitted);
         let rules = task.spec.rules();
+        let gate = rules.step.as_ref().and_then(|of| of.gate.as_deref());
         let waits_for_nothing = rules.start_at_ms.is_none()
+            && gate.is_none()
             && rules.delay_ms.or(rules.jitter_ms).is_none()
             && rules.after.is_empty();
         let is_deferred =
@@ -126,6 +128,10 @@ impl Timeline {
                 _ => ended(step.at_ms) * 10 + 7,
             };
             let detail = (what == What::Ended).then(|| format!("{}; requeued later", step.state));
+            let awaited = gate.map(|it| {
+                it.signal.as_ref().map_or_else(|| "sleep".to_owned(), |name| format!("signal {name}"))
+            });
+            let detail = detail.or(awaited);
             let (until_ms, state) = (step.until_ms, Some(step.state));
             add((step.at_ms, phase), Event { until_ms, state, detail, ..event(step.at_ms, what) });
         }

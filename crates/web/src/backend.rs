@@ -101,6 +101,8 @@ pub enum Right {
     OwnTask,
     /// The caller may wait for tasks.
     Wait,
+    /// The caller may approve runs, or signal its own workflows.
+    Signal,
     /// The caller may run a worker.
     Work,
     /// The caller is an operator.

@@ -38,7 +38,7 @@ impl Permits for Role {
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
         let least = match intent.right {
             Right::OwnTask | Right::Wait => Self::Reader,
-            Right::Submit => Self::Submitter,
+            Right::Submit | Right::Signal => Self::Submitter,
             Right::Operate | Right::Work => Self::Operator,
         };
         if *self >= least { Ok(()) } else { Err(ApiError::forbidden(intent.call)) }

@@ -189,6 +189,18 @@ on the nodes where it has not succeeded.")]
     Retry(RetryArgs),
     /// Acknowledge a failed task or run, to record that it needs no further attention
     Ack(AckArgs),
+    /// Approve or reject a step that waits for a signal, or send a signal to a workflow
+    #[command(after_long_help = "\
+Examples:
+  taskd task signal 3f6c release
+  taskd task signal 3f6c release --reject --value '\"error rate too high\"'
+
+A job accepts a signal only while one of its steps waits for it, from operators
+and from callers with an approve grant. A workflow accepts signals at any time,
+from its owner and from operators. A signal cannot be changed once it is stored.
+
+JSON output: {\"run\", \"name\", \"by\", \"at_ms\", \"rejected\": bool}")]
+    Signal(SignalArgs),
 }
 
 #[derive(Debug, Args)]
@@ -196,6 +208,21 @@ pub(crate) struct TaskId {
     /// Task ID, or a unique prefix of at least 4 digits
     #[arg(value_name = "ID", value_parser = parse_prefix)]
     pub(crate) id: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SignalArgs {
+    /// ID of the run or of its waiting step, or a unique prefix of at least 4 digits
+    #[arg(value_name = "ID", value_parser = parse_prefix)]
+    pub(crate) id: String,
+    /// Name of the signal
+    pub(crate) name: String,
+    /// Result of the step, up to 4 KiB
+    #[arg(long, value_name = "JSON", default_value = "null")]
+    pub(crate) value: String,
+    /// Fail the step instead of approving it
+    #[arg(long)]
+    pub(crate) reject: bool,
 }
 
 #[derive(Debug, Args)]

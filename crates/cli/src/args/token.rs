@@ -47,6 +47,9 @@ pub(crate) struct NewTokenArgs {
     /// Allow the token to run these jobs, such as 'db-*'; can be repeated
     #[arg(long, value_name = "JOB")]
     pub(crate) run: Vec<String>,
+    /// Allow the token to view and approve the runs of these jobs, such as 'release'; can be repeated
+    #[arg(long, value_name = "JOB")]
+    pub(crate) approve: Vec<String>,
 }
 
 /// Checks the name of a token, which is a bare key of a TOML file.

@@ -1,6 +1,8 @@
 //! Formats a run and its steps as text.
 
+use proto::gate::Gate;
 use proto::job::{RunView, StepState, StepTask, StepView};
+use proto::task::TaskState;
 
 use super::{created, fans_out, is_all_nodes, is_finished, label, node_label};
 use crate::output::{self, Tone, ago, date, elapsed, fields, table};
@@ -117,6 +119,7 @@ fn task_rows(run: &RunView, step: &StepView, all_items: bool) -> Vec<Row> {
 pub(super) fn state(step: &StepView) -> String {
     match (step.state, step.tasks.first()) {
         _ if step.failure_allowed => "failed (allowed)".to_owned(),
+        (StepState::Running, Some(task)) if task.gate.is_some() => "waiting".to_owned(),
         (StepState::Running | StepState::Failed, Some(task)) if !fans_out(step) => task.state.to_string(),
         (state, _) => state.to_string(),
     }
@@ -146,8 +149,24 @@ pub(super) fn counts(step: &StepView) -> String {
 /// Returns the cause of a task's failure, its result, or its progress.
 pub(super) fn result(task: &StepTask) -> String {
     let progress = task.progress.as_ref().map(ToString::to_string);
-    let text = task.reason.as_ref().or(task.result.as_ref()).or(progress.as_ref());
+    let gate = task.gate.as_ref().and_then(|it| gate(it, task.state, task.submitted_ms));
+    let text = task.reason.as_ref().or(gate.as_ref()).or(task.result.as_ref()).or(progress.as_ref());
     text.map(|text| output::shorten(&output::clean(text), RESULT_CHARS_MAX)).unwrap_or_default()
+}
+
+/// Describes what a gate waits for, or the signal that it has received. `since_ms` is the time at which it opened.
+pub(crate) fn gate(gate: &Gate, state: TaskState, since_ms: u64) -> Option<String> {
+    let until =
+        gate.wait_ms.map(|ms| format!(" until {}", date(since_ms.saturating_add(ms)))).unwrap_or_default();
+    match (&gate.signal, &gate.received) {
+        (Some(name), Some(received)) => {
+            let by = received.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+            Some(format!("signal {name} {}{by}", if received.rejected { "rejected" } else { "sent" }))
+        }
+        _ if state.is_final() => None,
+        (Some(name), None) => Some(format!("waiting for signal {name}{until}")),
+        (None, _) => Some(format!("sleeping{until}")),
+    }
 }
 
 fn none() -> String {

@@ -148,6 +148,9 @@ impl Progress {
 /// Describes the new state of a step in one line.
 fn change(step: &StepView) -> String {
     let name = &step.step.name;
+    if let Some(gate) = step.tasks.iter().find(|task| task.gate.is_some() && !task.state.is_final()) {
+        return format!("{name}: {}", describe::result(gate));
+    }
     if step.state == StepState::Running {
         let tasks =
             if fans_out(step) { format!(" ({})", output::tasks(step.total.into())) } else { String::new() };

@@ -1,6 +1,6 @@
 //! `step.NAME` and `defaults` of a job: task options, dependencies, and the keys that only steps have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use proto::job::{Capture, JobStep, STEPS_MAX, StepDependency};
@@ -8,7 +8,7 @@ use proto::task::{Condition, TaskSpec};
 use sections::{Field, Problems};
 use task_spec::{EXEC, Scope, Shape};
 
-use super::{Place, branches, entries};
+use super::{Place, branches, entries, gates};
 use crate::keys::Keys;
 use crate::task::{self, Setting};
 
@@ -30,8 +30,8 @@ const BUILT_IN_KINDS: [&str; 3] = [EXEC, "sleep", "noop"];
 const OF_RUNS: [&str; 4] = ["job", "param", "at", "idempotency_key"];
 
 /// The options that define the work of one step, and so cannot be defaults.
-const OF_ONE_STEP: [&str; 8] =
-    ["command", "kind", "payload", "name", "undoes", "when", "allow_failure", "capture"];
+const OF_ONE_STEP: [&str; 10] =
+    ["command", "kind", "payload", "name", "undoes", "when", "allow_failure", "capture", "sleep", "signal"];
 
 /// Reads the task options that apply to all steps of a job.
 pub(super) fn defaults<'a, 'i>(job: &mut Keys<'_, 'a, 'i, '_>) -> Vec<Setting<'a, 'i>> {
@@ -69,6 +69,16 @@ pub(super) fn read<'a, 'i>(
     step.allow_failure =
         keys.take("allow_failure").and_then(|field| branches::allow_failure(&field, keys.problems));
     step.capture = keys.word("capture", &CAPTURES);
+    step.gate = gates::read(&mut keys);
+    if let Some(gate) = &step.gate {
+        step.task = proto::gate::task(gate);
+        let options = task_spec::options().map(|option| option.name).filter(|name| *name != "after");
+        let spellings = options.flat_map(|name| [name, task_spec::released::plural(name)]);
+        let spellings = Vec::from_iter(BTreeSet::from_iter(spellings));
+        reject(&mut keys, &spellings, "not available in a step with sleep or signal, which runs nothing");
+        section.end(problems);
+        return (step, Place::of(&section, problems.count() > before));
+    }
     let settings = with_defaults(settings(&mut keys, &[]), defaults, &step);
     step.task = task::build(&mut keys, &settings);
     if !BUILT_IN_KINDS.contains(&step.task.kind.as_str()) && value(&settings, "worker").is_none() {
@@ -86,7 +96,7 @@ fn settings<'a, 'i>(keys: &mut Keys<'_, 'a, 'i, '_>, excluded: &[&str]) -> Vec<S
     task::settings(keys, |option| !OF_RUNS.contains(&option.name) && !excluded.contains(&option.name))
 }
 
-fn reject(keys: &mut Keys<'_, '_, '_, '_>, names: &[&'static str], message: &str) {
+pub(super) fn reject(keys: &mut Keys<'_, '_, '_, '_>, names: &[&'static str], message: &str) {
     let present = keys.section.entries();
     // Taking an absent key would make it a suggestion for unknown keys.
     for name in names.iter().copied().filter(|name| present.iter().any(|(key, ..)| key == name)) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use notices::Notices;
 use proto::api::ApiError;
+use proto::gate::{Signal, SignalReceipt};
 use proto::job::{Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{DeliveryError, TargetState};
 use proto::permit::Permit;
@@ -45,6 +46,15 @@ impl Core {
             self.runs.observe(&mut self.engine.control());
         }
         Ok(plan)
+    }
+
+    pub(crate) fn signal(
+        &mut self,
+        now: Now,
+        prefix: &str,
+        signal: &Signal,
+    ) -> Result<SignalReceipt, ApiError> {
+        runs::signal(&mut self.engine.control(), now, prefix, signal)
     }
 
     pub(crate) fn authorize_schedule_order(

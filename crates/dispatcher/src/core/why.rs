@@ -20,7 +20,7 @@ impl Core {
     pub(crate) fn why(&self, now: Now, task: &Task, suspended: bool) -> Why {
         let (mut reason, mut remedy) = match task.state() {
             TaskState::Scheduled => self.why_scheduled(now, task),
-            TaskState::Blocked => self.why_blocked(task),
+            TaskState::Blocked => runs::why_gate(now, task).unwrap_or_else(|| self.why_blocked(task)),
             TaskState::Queued | TaskState::Running | TaskState::Cancelling if task.run.is_some() => {
                 self.runs.why_run(&self.engine, now, task, |step| self.why(now, step, suspended).reason)
             }

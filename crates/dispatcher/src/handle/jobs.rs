@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::NodeId;
 use proto::api::ApiError;
+use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{DeliveryError, Notice, TargetState};
 use proto::operate::Said;
@@ -47,6 +48,14 @@ impl Handle {
     /// The options do not apply to the run, or there is one of the errors of [`retry`](Self::retry).
     pub async fn resume_run(&self, id: String, options: Resume) -> Result<ResumePlan, ApiError> {
         self.change(move |driver, now| driver.core.resume_run(now, &id, &options)).await
+    }
+
+    /// Stores a signal for a run. Returns once that is stored durably.
+    ///
+    /// # Errors
+    /// The run does not accept the signal, or there is one of the errors of [`show`](Self::show).
+    pub async fn signal(&self, id: String, signal: Signal) -> Result<SignalReceipt, ApiError> {
+        self.change(move |driver, now| driver.core.signal(now, &id, &signal)).await
     }
 
     /// Acknowledges the failure of a task. Returns the task once that is stored durably.

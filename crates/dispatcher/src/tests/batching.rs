@@ -29,6 +29,8 @@ async fn sync(handle: &Handle, slots: u32, ended: Option<AttemptId>) -> (SyncRes
         snoozed: false,
         isolate: false,
         log: None,
+        decision: None,
+        decided: None,
         checkpoint: None,
         started_ms: None,
     };

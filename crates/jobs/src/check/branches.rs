@@ -9,8 +9,8 @@ use crate::{Placeholder, Source, outline, params};
 /// Reports the comparisons and the allowed exit codes of a step that cannot have their intended effect.
 pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
     let has_codes = step.allow_failure.as_ref().is_some_and(|it| !it.exit_codes.is_empty());
-    let message = "only a command has exit codes: use allow_failure = true";
-    report.add_all([(has_codes && step.task.kind != EXEC, "allow_failure", message)]);
+    let message = "only a command or a signal has exit codes: use allow_failure = true";
+    report.add_all([(has_codes && !has_exit_code(step), "allow_failure", message)]);
     for (index, Comparison { operand, test }) in step.when.iter().enumerate() {
         let checked = match operand {
             Operand::Value(text) => check_value(job, text, test),
@@ -20,6 +20,10 @@ pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
             report.add_item("when", Some(index), message);
         }
     }
+}
+
+fn has_exit_code(step: &JobStep) -> bool {
+    step.task.kind == EXEC || step.gate.as_ref().is_some_and(|gate| gate.signal.is_some())
 }
 
 /// Returns the texts with which a test compares.
@@ -59,8 +63,10 @@ fn check_exit_code(job: &Job, step: &JobStep, name: &str, test: &Test) -> Result
     let other =
         job.steps.iter().find(|it| it.name == name).ok_or_else(|| dependencies::unknown(job, name))?;
     let shape = outline(other);
-    if other.task.kind != EXEC || shape.for_each || shape.all_nodes {
-        return Err(format!("step {name} has no exit code: it must be a command that runs once"));
+    if !has_exit_code(other) || shape.for_each || shape.all_nodes {
+        return Err(format!(
+            "step {name} has no exit code: it must be a command that runs once, or wait for a signal"
+        ));
     }
     let codes = texts(test).iter().map(|text| {
         let code = text.parse::<u8>().ok().filter(|code| code.to_string() == *text);

@@ -14,11 +14,10 @@ const SHOWN_BYTES_MAX: usize = 64;
 impl Run {
     /// Returns true if the outcome is a failure that the step allows. A cancellation is no failure.
     pub fn allows(&self, step: StepId, outcome: Outcome) -> bool {
-        let codes = self.job.steps[step].allow_failure.as_ref().map(|it| &it.exit_codes);
-        outcome.state.is_failure()
-            && codes.is_some_and(|codes| {
-                codes.is_empty() || outcome.exit_code.is_some_and(|it| codes.contains(&it))
-            })
+        self.job.steps[step]
+            .allow_failure
+            .as_ref()
+            .is_some_and(|it| it.include(outcome.state, outcome.exit_code))
     }
 
     /// Returns true if the step has failed, but only in ways that it allows.

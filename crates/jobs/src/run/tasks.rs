@@ -100,6 +100,7 @@ impl Run {
         let mut of = step_of(run, job, step.name.clone());
         (of.index, of.node, of.round) = (index, node, round);
         (of.undoes, of.has_cleanup) = (step.undoes.clone(), self.steps[id].has_cleanup);
+        of.gate = step.gate.clone().map(Box::new);
         rules.step = Some(Box::new(of));
         task
     }

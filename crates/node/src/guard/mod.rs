@@ -33,6 +33,7 @@ pub(crate) mod proxy;
 mod redact;
 mod rights;
 mod server;
+mod signals;
 #[cfg(test)]
 mod tests;
 

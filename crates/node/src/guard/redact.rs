@@ -40,7 +40,10 @@ impl Viewer<'_> {
             None => !self.rights.grants.submit.is_empty(),
         };
         // A purged task has no owner, and shows only its state.
-        self.has_role() || task.is_purged() || self.owns(&task.spec) && is_granted
+        self.has_role()
+            || task.is_purged()
+            || self.owns(&task.spec) && is_granted
+            || self.approves(&task.spec)
     }
 
     fn has_role(self) -> bool {
@@ -82,10 +85,13 @@ pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
         }
         ApiResponse::Schedule(found) => conceal(found, |found| !caller.owns(&found.spec.task), NO_SCHEDULE),
         ApiResponse::Jobs(Ok(list)) => {
-            list.jobs.retain(|job| caller.rights.may_run(&job.name));
+            let approves = |job: &JobView| caller.rights.grants.may_approve(job.name.as_str());
+            list.jobs.retain(|job| caller.rights.may_run(&job.name) || approves(job));
             for job in &mut list.jobs {
                 job.schedules.clear();
-                job.recent.retain(|run| run.owner.is_some() && run.owner.as_deref() == caller.owner);
+                let sees_all = approves(job);
+                job.recent
+                    .retain(|run| sees_all || run.owner.is_some() && run.owner.as_deref() == caller.owner);
             }
         }
         ApiResponse::Trends(Ok(trends)) => {
@@ -113,7 +119,7 @@ fn view(task: &mut TaskView, caller: Viewer<'_>) {
     if is_configured(&task.spec) {
         configured(&mut task.spec, caller);
     }
-    if caller.owns(&task.spec) {
+    if caller.owns(&task.spec) || caller.approves(&task.spec) {
         return;
     }
     spec(&mut task.spec);
@@ -171,7 +177,7 @@ fn failures(group: &mut FailureGroup, caller: Viewer<'_>) {
 
 fn run(run: &mut RunView, caller: Viewer<'_>) {
     view(&mut run.task, caller);
-    if caller.owns(&run.task.spec) {
+    if caller.owns(&run.task.spec) || caller.approves(&run.task.spec) {
         return;
     }
     run.params.clear();
@@ -198,11 +204,15 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
     // includes the explanation of one step.
     let may_wait = matches!(why.state, TaskState::Queued | TaskState::Blocked)
         || job::is_run(&task.spec) && !why.state.is_final();
-    if may_wait && !caller.has_role() && job_of(&task.spec).is_some() {
-        why.reason = format!("{} (details visible only to callers with a role)", why.state);
+    let is_gate = task.spec.rules().step.as_ref().is_some_and(|step| step.gate.is_some());
+    if may_wait && !is_gate && !caller.has_role() && job_of(&task.spec).is_some() {
+        // The leader writes a run's progress, which names the signal that it waits for.
+        let progress = task.progress.as_ref().and_then(|it| it.message.as_ref());
+        let progress = progress.map(|it| format!(": {it}")).unwrap_or_default();
+        why.reason = format!("{}{progress} (details visible only to callers with a role)", why.state);
         why.remedy = None;
     }
-    let is_own = caller.owns(&task.spec);
+    let is_own = caller.owns(&task.spec) || caller.approves(&task.spec);
     if let Some(keys) = task.spec.rules().keys.as_ref().filter(|_| !is_own || is_configured(&task.spec)) {
         for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
             why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);

@@ -8,7 +8,7 @@ use proto::job::JobName;
 pub(super) const fn required_role(need: Need) -> Role {
     match need {
         Need::Read | Need::ReadOwn | Need::ReadOwnSchedule | Need::ReadJobs => Role::Reader,
-        Need::Submit | Need::OwnTask | Need::OwnTasks | Need::OwnSchedule => Role::Submitter,
+        Need::Submit | Need::OwnTask | Need::OwnTasks | Need::OwnSchedule | Need::Signal => Role::Submitter,
         Need::Work | Need::Operate => Role::Operator,
     }
 }
@@ -23,12 +23,16 @@ pub(super) struct Rights {
 impl Rights {
     /// Returns true if the rights can meet `need`, depending on the arguments of the call.
     pub(super) fn can_meet(&self, need: Need) -> bool {
+        let is_for_approvers = matches!(need, Need::ReadOwn | Need::ReadJobs | Need::Signal);
         self.role >= required_role(need)
+            || is_for_approvers && !self.grants.approve.is_empty()
             || match need {
                 Need::Read | Need::Operate => false,
                 Need::Work => !self.grants.work.is_empty(),
                 Need::ReadJobs => !self.grants.run.is_empty(),
-                Need::ReadOwnSchedule | Need::OwnTasks | Need::OwnSchedule => !self.grants.submit.is_empty(),
+                Need::ReadOwnSchedule | Need::OwnTasks | Need::OwnSchedule | Need::Signal => {
+                    !self.grants.submit.is_empty()
+                }
                 Need::ReadOwn | Need::Submit | Need::OwnTask => {
                     !self.grants.submit.is_empty() || !self.grants.run.is_empty()
                 }

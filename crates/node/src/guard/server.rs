@@ -207,6 +207,7 @@ where
             Right::OwnTask => Need::OwnTask,
             Right::Wait => Need::ReadOwn,
             Right::Work => Need::Work,
+            Right::Signal => Need::Signal,
             Right::Operate => Need::Operate,
         };
         self.check_rights(&self.rights(), need).inspect_err(|error| {

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::NodeId;
-use proto::notify::{Condition, Event, Route, TARGETS_MAX};
+use proto::notify::{APPROVAL, Condition, Event, RUN_EVENTS, Route, TARGETS_MAX};
 use sections::{Field, Problems, Section};
 
 use crate::target::Method;
@@ -29,8 +29,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The default events of every target except a ping.
-const RUN_EVENTS: [Event; 5] = [Event::Failed, Event::Recovered, Event::Missed, Event::Late, Event::Overlong];
 /// The additional default events of a target without patterns.
 const CLUSTER_EVENTS: [Event; 3] = [Event::NodeLost, Event::NodeReturned, Event::VipMoved];
 
@@ -69,7 +67,8 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
     });
     let has_conditions = thresholds.iter().any(Option::is_some);
     let [backlog_after_ms, failing_after_ms, degraded_after_ms] = thresholds;
-    let events = section.take("events").map(|field| events(&field, has_conditions, problems));
+    let (events, approval) =
+        section.take("events").map(|field| events(&field, has_conditions, problems)).unzip();
     let lists =
         ["schedules", "jobs", "kinds"].map(|key| section.take(key).map(|field| patterns(&field, problems)));
     let has_patterns = lists.iter().any(Option::is_some);
@@ -87,6 +86,10 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
         let what =
             "a ping requires schedules, jobs or kinds; otherwise any run would satisfy the dead man's switch";
         problems.add(name, section.key.clone(), what);
+    }
+    let lists_approvals = approval == Some(true);
+    if is_ping && lists_approvals {
+        problems.add(name, section.key.clone(), "a ping cannot report the event approval");
     }
     let events = events.unwrap_or_else(|| match (is_ping, has_patterns) {
         (true, _) => [Event::Succeeded].into(),
@@ -109,8 +112,11 @@ fn target(section: &mut Section<'_, '_>, name: &Range<usize>, problems: &mut Pro
         backlog_after_ms,
         failing_after_ms,
         degraded_after_ms,
+        approval: None,
     };
-    let mut target = Target { route, events, method, interval, link, ca };
+    let mut target = Target { route, events, lists_approvals, method, interval, link, ca };
+    let is_implied = target.route.wants_approvals();
+    target.route.approval = approval.filter(|is_listed| *is_listed != is_implied);
     target.route.delivery_checksum = target.delivery_checksum();
     Some(target)
 }
@@ -134,23 +140,29 @@ fn filled<'a, 'i>(
     list
 }
 
-fn events(field: &Field<'_, '_>, may_be_empty: bool, problems: &mut Problems<'_>) -> BTreeSet<Event> {
+/// Returns the listed events, and whether the list contains [`APPROVAL`].
+fn events(field: &Field<'_, '_>, may_be_empty: bool, problems: &mut Problems<'_>) -> (BTreeSet<Event>, bool) {
     let event = |name: &str| {
-        Event::ALL.into_iter().find(|event| event.as_str() == name).ok_or_else(|| {
+        if name == APPROVAL {
+            return Ok(None);
+        }
+        Event::ALL.into_iter().find(|event| event.as_str() == name).map(Some).ok_or_else(|| {
             if let Some(condition) = Condition::ALL.into_iter().find(|it| it.as_str() == name) {
                 return format!("{name} needs a threshold: set {} = \"5m\" instead", condition.key());
             }
-            let names = Event::ALL.map(Event::as_str);
-            match text::nearest(name, names.into_iter()) {
+            let names = Vec::from_iter(Event::ALL.map(Event::as_str).into_iter().chain([APPROVAL]));
+            match text::nearest(name, names.iter().copied()) {
                 Some(near) => format!("unknown event {name:?}: did you mean {near}?"),
                 None => format!("unknown event {name:?}: expected one of {}", names.join(", ")),
             }
         })
     };
-    let (max, wanted) = (Event::ALL.len(), r#"a list such as ["failed", "recovered"]"#);
+    let (max, wanted) = (Event::ALL.len() + 1, r#"a list such as ["failed", "recovered"]"#);
     let list =
         if may_be_empty { field.list(problems, max, wanted) } else { filled(field, problems, max, wanted) };
-    list.iter().filter_map(|field| field.parsed(problems, "the name of an event", event)).collect()
+    let events: Vec<_> =
+        list.iter().filter_map(|field| field.parsed(problems, "the name of an event", event)).collect();
+    (events.iter().flatten().copied().collect(), events.contains(&None))
 }
 
 fn patterns(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<String> {

@@ -30,7 +30,7 @@ impl Entry {
             "failed" | "failing" => 0,
             "node_lost" | "degraded" => 1,
             "late" | "backlog" | "overlong" => 2,
-            "missed" | "vip_moved" => 3,
+            "approval" | "missed" | "vip_moved" => 3,
             _ => 4,
         }
     }

@@ -25,6 +25,7 @@ pub(crate) fn notice(id: u64, event: Event) -> Notice {
         condition: None,
         deferred: Vec::new(),
         merged_id: None,
+        is_approval: false,
     }
 }
 

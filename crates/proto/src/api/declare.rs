@@ -21,6 +21,8 @@ pub enum Need {
     OwnTasks,
     /// The caller owns the schedule or adds a new one, or is an operator.
     OwnSchedule,
+    /// The caller has an `approve` grant for the job, owns the workflow and could submit it, or is an operator.
+    Signal,
     /// The caller is an operator.
     Operate,
 }

@@ -77,6 +77,10 @@ pub(super) fn resume(id: &str, options: &crate::job::Resume) -> Description {
     on([id]).detail(flags.reduce(|all, flag| format!("{all} {flag}")))
 }
 
+pub(super) fn signal(id: &str, signal: &crate::gate::Signal) -> Description {
+    on([id]).detail(format!("{} {:.128}", if signal.reject { "reject" } else { "send" }, signal.name))
+}
+
 pub(super) fn schedule_order(order: &ScheduleOrder) -> Description {
     let schedule = on([order.name()]);
     match order {

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::task::TaskState;
+
 /// A condition for running a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
@@ -41,4 +43,12 @@ pub struct AllowedFailures {
     /// The allowed exit codes. Every failure is allowed if this is empty.
     #[serde(default)]
     pub exit_codes: Vec<i32>,
+}
+
+impl AllowedFailures {
+    /// Returns true if a task's outcome is one of these failures. A cancellation is no failure.
+    pub fn include(&self, state: TaskState, exit_code: Option<i32>) -> bool {
+        state.is_failure()
+            && (self.exit_codes.is_empty() || exit_code.is_some_and(|code| self.exit_codes.contains(&code)))
+    }
 }

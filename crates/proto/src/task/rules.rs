@@ -50,6 +50,9 @@ pub struct Rules {
     /// True if the task runs on an external worker instead of a node. It waits while no worker for its kind is connected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub worker: bool,
+    /// True if the task is a workflow: a run whose steps the workers of its kind decide. Requires `worker`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub workflow: bool,
     /// The rate limit, fairness key and unique key, if the task has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Box<QueueKeys>>,

@@ -1,4 +1,4 @@
-//! Validation of the options for jobs, for fan-out, for timing and for failure callbacks.
+//! Validation of the options for jobs, for workflows, for fan-out, for timing and for failure callbacks.
 
 use super::{LostPolicy, Retries, Rules, TaskSpec};
 use crate::job::{self, ITEMS_MAX, PARAMS_MAX, PAYLOAD_BYTES_MAX};
@@ -9,7 +9,7 @@ const STOP_GRACE_MS_MAX: u64 = 3_600_000;
 /// The longest disconnect tolerance that a node can permit, in milliseconds (30 days).
 const TOLERANCE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// Validates the options `job`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
+/// Validates the options `job`, `workflow`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
 /// `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
@@ -51,6 +51,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
             callback.is_some_and(|kind| kind == spec.kind || kind == "exec"),
             "on_failure_kind must be another kind that workers run",
         ),
+        (rules.workflow && !rules.worker, "a workflow runs on workers: set the option worker"),
         (fan_out.all_nodes && has_items, "cannot combine all_nodes with for_each"),
         (fan_out.all_nodes && rules.worker, "all_nodes applies to nodes, not to workers"),
         (fan_out.all_nodes && is_unique, "cannot combine all_nodes with a unique key"),
@@ -66,6 +67,8 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
     if job::is_run(spec) && bytes > PAYLOAD_BYTES_MAX {
         let what = if rules.job.is_some() {
             "the parameters of a run"
+        } else if rules.workflow {
+            "the payload of a workflow"
         } else {
             "the command or payload of a task on all nodes"
         };
@@ -73,7 +76,28 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
             "{what} must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data on shared storage and pass its path"
         ));
     }
-    if rules.job.is_some() { check_job_call(spec) } else { Ok(()) }
+    match rules.job {
+        Some(_) => check_job_call(spec),
+        None if rules.workflow => check_workflow(spec),
+        None => Ok(()),
+    }
+}
+
+/// Rejects the options that apply to attempts, which a workflow does not have.
+fn check_workflow(spec: &TaskSpec) -> Result<(), String> {
+    let rules = spec.rules();
+    let options = [
+        (spec.retries != Retries::default() || !rules.permanent_exit_codes.is_empty(), "retry options"),
+        (spec.on_lost != LostPolicy::default(), "on_lost"),
+        (rules.placing.as_ref().is_some_and(|placing| placing.slots != 1), "slots"),
+        (rules.progress_timeout_ms.is_some(), "progress_timeout"),
+        (rules.stop_grace_ms.is_some(), "stop_grace"),
+        (rules.keys.as_ref().is_some_and(|keys| keys.rate.is_some()), "rate"),
+    ];
+    match options.iter().find(|(is_set, _)| *is_set) {
+        Some((_, option)) => Err(format!("cannot use {option} with a workflow: set this in its steps")),
+        None => Ok(()),
+    }
 }
 
 /// Rejects the options that apply to attempts, which a run does not have.

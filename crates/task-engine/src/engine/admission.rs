@@ -7,7 +7,7 @@ use placement::{Now, extract_requirements};
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
 use proto::{TaskId, job, level};
-use task_store::{FRESH, Task, hook_task, record_bytes, rules_bytes};
+use task_store::{FRESH, Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
 use super::unique::record_growth;
@@ -239,6 +239,7 @@ impl Engine {
         let runs_job = spec.rules().job.is_some();
         let mut task = Task::new(id, spec, body, now.wall_ms);
         match self.pending_dependencies(&task.spec.rules().after) {
+            _ if task.gate().is_some() => task.transition(Transition::Block),
             Ok(pending) => {
                 task.not_before_ms = task.start_ms().filter(|ms| *ms > now.wall_ms);
                 task.wait_for(pending, task.not_before_ms.is_some());

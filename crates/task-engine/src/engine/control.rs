@@ -21,7 +21,7 @@ use super::results::TAIL;
 
 /// A controller's access to the engine: all queries, and only the changes that this type defines.
 #[derive(Debug)]
-pub struct Control<'a>(&'a mut Engine);
+pub struct Control<'a>(pub(super) &'a mut Engine);
 
 impl Deref for Control<'_> {
     type Target = Engine;

@@ -33,6 +33,7 @@ impl Engine {
     pub(super) fn await_start(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         match task.state() {
+            TaskState::Blocked if task.gate().is_some() => self.await_gate(now, id),
             TaskState::Blocked => {
                 for dependency in &task.waits_for {
                     self.waiting.add_dependent(dependency.task, id);

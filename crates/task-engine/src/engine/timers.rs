@@ -133,6 +133,7 @@ impl Engine {
         for _ in 0..FIRED_MAX {
             let Some(timer) = self.waiting.next_due(now.at) else { return };
             match timer {
+                Timer::Due(id) if self.expire_gate(now, id) => {}
                 Timer::Due(id) => {
                     if self.db.get(id).is_some_and(|task| task.state() == TaskState::Scheduled) {
                         self.db.change(id, |task| task.transition(Transition::Queue));

@@ -154,9 +154,12 @@ impl Task {
         }
     }
 
-    /// Returns true if no recorded attempt of the task was ever started by a runner, or if a run has never started.
+    /// Returns true if no recorded attempt of the task was ever started by a runner, or if a run has never started. A gate
+    /// starts when it is created.
     pub fn has_not_run(&self) -> bool {
-        self.run.as_ref().map_or_else(|| self.runs_first(0), |run| run.started_ms.is_none())
+        self.run
+            .as_ref()
+            .map_or_else(|| self.runs_first(0) && self.gate().is_none(), |run| run.started_ms.is_none())
     }
 
     /// Returns true if no recorded attempt of the task but `number` was ever started by a runner.

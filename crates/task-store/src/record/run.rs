@@ -1,5 +1,6 @@
 //! The parts of a task's record that concern runs and their steps.
 
+use proto::gate::Gate;
 use proto::job::StepOf;
 use proto::task::TaskState;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,25 @@ impl Task {
     /// Returns true if the task undoes another step of its run.
     pub fn is_cleanup(&self) -> bool {
         self.step_of().is_some_and(|of| of.undoes.is_some())
+    }
+
+    /// Returns the event that the task waits for, if it is a sleep or waits for a signal.
+    pub fn gate(&self) -> Option<&Gate> {
+        self.step_of()?.gate.as_deref()
+    }
+
+    /// Returns the exit code with which the task has reached `state`. A gate has 1 after a rejection, and 2 after a timeout.
+    pub fn exit_code(&self, state: TaskState) -> Option<i32> {
+        match state {
+            TaskState::Succeeded => Some(0),
+            TaskState::Failed if self.gate().is_some_and(|gate| gate.received.is_some()) => Some(1),
+            TaskState::TimedOut if self.gate().is_some() => Some(2),
+            // A note gives another cause, and the code 0 is from a late report.
+            TaskState::Failed | TaskState::Dead if self.note.is_none() => {
+                self.attempts.last().and_then(|it| it.end.as_ref()?.exit_code()).filter(|code| *code != 0)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the first final state that the task has reached, or else its current state. A run acts on that outcome, even if a

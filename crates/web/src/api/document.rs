@@ -41,6 +41,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         jobs::resume,
         jobs::run,
         jobs::show,
+        jobs::signal,
         jobs::start,
         login::login,
         login::logout,

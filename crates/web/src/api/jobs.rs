@@ -3,20 +3,24 @@
 use std::collections::BTreeMap;
 
 use axum::Router;
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use client::{draw_id, rpc};
 use proto::TaskId;
 use proto::api::Submission;
+use proto::gate::Signal;
 use proto::job::{self, JobList, JobName, Resume, RunQuery};
 use proto::task::{Rules, TaskSpec};
 use serde::Deserialize;
 use serde_json::Value;
+use task_spec::raw;
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
 use crate::problem::{Answer, Problem};
-use crate::read::{Asked, Body, Named};
+use crate::read::{Asked, Body, Named, Unread, read_fields};
 use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
@@ -27,6 +31,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/runs/{id}", get(run))
         .route("/v1/runs/{id}/cancel-without-cleanup", post(cancel_without_cleanup))
         .route("/v1/runs/{id}/resume", post(resume))
+        .route("/v1/tasks/{id}/signals/{name}", put(signal))
 }
 
 /// Lists the jobs, sorted by name.
@@ -185,6 +190,53 @@ async fn cancel_without_cleanup(
     Body(Nothing {}): Body<Nothing>,
 ) -> Answer<Shown> {
     Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(cancel_without_cleanup(id))).await?))
+}
+
+/// The content of a signal.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct NewSignal {
+    /// Result of the step that waits for the signal: any JSON, up to 4 KiB.
+    #[serde(default)]
+    #[expect(dead_code, reason = "the handler takes the value as text, which preserves its digits")]
+    value: Option<Value>,
+    /// Fail the step instead of approving it.
+    #[serde(default)]
+    reject: bool,
+}
+
+/// Approves or rejects a step of a run, or sends a signal to a workflow.
+///
+/// An identical repetition succeeds, and any other one is a conflict.
+#[cfg_attr(test, utoipa::path(
+    put,
+    path = "/v1/tasks/{id}/signals/{name}",
+    operation_id = "signal",
+    params(
+        ("id" = String, Path, description = "ID of the run or of its waiting step, or a prefix of at least 4 digits"),
+        ("name" = String, Path, description = "Name of the signal", example = "release"),
+    ),
+    request_body(content = NewSignal, example = json!({"value": {"ticket": 4711}})),
+    responses((status = 200, description = "The stored signal", body = proto::gate::SignalReceipt)),
+))]
+async fn signal(
+    visitor: Visitor,
+    path: Result<Path<(String, String)>, PathRejection>,
+    body: Unread,
+) -> Answer<Shown> {
+    let Path((id, name)) = path
+        .map_err(|_| Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8"))?;
+    let signal = body.json(move |json| {
+        let mut fields = raw::fields(json).map_err(Problem::invalid)?;
+        let value = fields.remove("value").map(raw::compact).transpose().map_err(Problem::invalid)?;
+        let value =
+            value.map_or_else(|| "null".to_owned(), |json| String::from_utf8_lossy(&json).into_owned());
+        let NewSignal { reject, .. } = read_fields(fields)?;
+        Ok(Signal { name, value, reject, by: None })
+    });
+    let signal = signal.await?;
+    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(signal(id, signal))).await?))
 }
 
 /// Options for resuming a run.

@@ -38,6 +38,10 @@ struct Me {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     run: Vec<String>,
+    /// The jobs whose runs the caller is granted to view and approve. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    approve: Vec<String>,
     /// ID of the responding node.
     node: String,
     /// Cluster ID. Null if it is not known yet or the caller has no read access.
@@ -66,6 +70,7 @@ async fn me(visitor: Visitor) -> Shown {
         work: grants.work.iter().map(str::to_owned).collect(),
         submit: grants.submit.iter().map(str::to_owned).collect(),
         run: grants.run.iter().map(str::to_owned).collect(),
+        approve: grants.approve.iter().map(str::to_owned).collect(),
         node: session.node,
         cluster,
         version: env!("CARGO_PKG_VERSION"),

@@ -40,6 +40,7 @@ impl<'a> Route<'a> {
             ["tasks", id, "cancel"] => ("cancel", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "retry"] => ("retry", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
             ["tasks", id, "acknowledge"] => ("acknowledge", Right::OwnTask, Some(id), OPTIONS_BYTES_MAX),
+            ["tasks", id, "signals"] => ("signal", Right::Signal, Some(id), OPTIONS_BYTES_MAX),
             ["jobs", name, "runs"] => ("submit", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["runs", id, "resume"] => ("resume_run", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["runs", id, _] => ("cancel_without_cleanup", Right::Operate, Some(id), OPTIONS_BYTES_MAX),

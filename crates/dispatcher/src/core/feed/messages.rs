@@ -111,6 +111,9 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
     let tried = moved.attempt > 0;
     let how = end.filter(|_| tried).map(|end| format!(": {}", reason(end))).unwrap_or_default();
     match (moved.from, moved.to) {
+        (_, TaskState::Blocked) if let Some(gate) = task.and_then(Task::gate) => {
+            format!("{name} is {}", if gate.signal.is_some() { "waiting for a signal" } else { "sleeping" })
+        }
         (None, TaskState::Scheduled) => format!("{name} was submitted and is waiting for its start time"),
         (None, TaskState::Blocked) => format!("{name} was submitted and is waiting for dependencies"),
         (None, TaskState::Cancelled) => format!("{name} was submitted and immediately cancelled"),

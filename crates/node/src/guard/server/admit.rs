@@ -13,7 +13,7 @@ use task_spec::authorize;
 use super::{Bearer, Guard, Hop, mixed_up, owner};
 use crate::guard::gate::Mode;
 use crate::guard::rights::Rights;
-use crate::guard::{grants, redact};
+use crate::guard::{grants, redact, signals};
 
 impl<S> Guard<S>
 where
@@ -95,10 +95,20 @@ where
                 }
                 said.by = Some(self.who().to_owned());
             }
-            ApiRequest::Why { id, .. } | ApiRequest::Run { id, .. } if role == Role::Denied => {
-                *id = self.own_task(rights, context, id).await?.id.to_string();
+            ApiRequest::Signal { id, signal, .. } => {
+                if role < Role::Operator {
+                    let task = self.visible_task(rights, context, id).await?;
+                    signals::check(self.viewer(rights), self.who(), &task.spec)?;
+                    *id = task.id.to_string();
+                }
+                signal.by = owner(&self.connection.caller).map(Into::into);
             }
-            ApiRequest::Jobs { name: Some(job), .. } if role == Role::Denied => {
+            ApiRequest::Why { id, .. } | ApiRequest::Run { id, .. } if role == Role::Denied => {
+                *id = self.visible_task(rights, context, id).await?.id.to_string();
+            }
+            ApiRequest::Jobs { name: Some(job), .. }
+                if role == Role::Denied && !rights.grants.may_approve(job.as_str()) =>
+            {
                 authorize::job(&self.permit(rights), job)?;
             }
             ApiRequest::Trends { query, .. } if role == Role::Denied => {
@@ -106,11 +116,12 @@ where
             }
             ApiRequest::List { filter, .. } if role == Role::Denied => {
                 grants::check_list(self.who(), filter)?;
-                if let Some(job) = &filter.job {
+                if let Some(job) = filter.job.as_ref().filter(|job| !rights.grants.may_approve(job.as_str()))
+                {
                     authorize::job(&self.permit(rights), job)?;
                 }
                 if let Some(run) = filter.run {
-                    self.own_task(rights, context, &run.to_string()).await?;
+                    self.visible_task(rights, context, &run.to_string()).await?;
                 }
             }
             ApiRequest::WorkerSync { session, request, .. } => {
@@ -164,13 +175,23 @@ where
         Ok(())
     }
 
-    /// Returns the task with this ID or prefix if it belongs to the caller.
-    async fn own_task(&self, rights: &Rights, context: Context, id: &str) -> Result<TaskView, ApiError> {
+    /// Returns the task with this ID or prefix if the caller may know that it exists.
+    async fn visible_task(&self, rights: &Rights, context: Context, id: &str) -> Result<TaskView, ApiError> {
         let mut task = self.task(context, id).await;
         if rights.role == Role::Denied {
             redact::hide_task(&mut task, self.viewer(rights));
         }
-        let task = task?;
+        task
+    }
+
+    /// Returns the task with this ID or prefix if it belongs to the caller.
+    async fn own_task(&self, rights: &Rights, context: Context, id: &str) -> Result<TaskView, ApiError> {
+        let task = self.visible_task(rights, context, id).await?;
+        // An `approve` grant makes a run visible, but does not restore a `run` grant that its owner has lost.
+        if rights.role == Role::Denied && grants::job_of(&task.spec).is_some_and(|job| !rights.may_run(job)) {
+            let message = format!("permission denied: {} can only view and approve this run", self.who());
+            return Err(ApiError::forbidden(message));
+        }
         if !self.viewer(rights).owns(&task.spec) {
             return Err(self.not_yours(rights.role, &format!("task {}", task.id), &task.spec));
         }

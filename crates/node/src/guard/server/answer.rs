@@ -13,9 +13,10 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use super::{Guard, mixed_up};
+use super::{Guard, mixed_up, owner};
 use crate::guard::redact::{self, Viewer, redact};
 use crate::guard::rights::Rights;
+use crate::guard::signals;
 
 impl<S> Guard<S>
 where
@@ -49,6 +50,9 @@ where
             }
             request => Box::pin(self.inner.clone().serve(context, request)).await?,
         };
+        if let ApiResponse::Run(Ok(run)) = &mut answer {
+            signals::mark(run, caller, owner(&self.connection.caller).as_deref());
+        }
         if rights.role == Role::Operator {
             return Ok(answer);
         }

@@ -158,6 +158,7 @@ impl Engine {
             stop_grace_ms: task.spec.rules().stop_grace_ms,
             origin: self.origin_of(task).cloned().map(Box::new),
             step: task.spec.rules().step.clone(),
+            workflow: None,
         };
         Ok(Prepared { start, bodies, bytes })
     }

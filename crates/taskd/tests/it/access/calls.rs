@@ -80,6 +80,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
         (ApiRequest::Run { via, id: id.clone(), query: RunQuery::default() }, Reader),
         (ApiRequest::CancelWithoutCleanup { via, id: id.clone() }, Operator),
         (ApiRequest::ResumeRun { via, id: id.clone(), options: proto::job::Resume::default() }, Operator),
+        (ApiRequest::Signal { via, id: id.clone(), signal: proto::gate::Signal::default() }, Operator),
         (ApiRequest::Acknowledge { via, id: id.clone(), said: Said::default() }, Operator),
         (ApiRequest::NotifyTargets { via }, Operator),
         (ApiRequest::NotifyTest { via, target: "none".to_owned() }, Operator),

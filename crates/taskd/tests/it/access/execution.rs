@@ -39,10 +39,11 @@ const REQUESTS: [(&str, Request); 12] = [
 const FOR_OPERATORS: &str = "restricted config_apply config_change operate pause_kind release_node accept_rollback vip_order notify_test \
     resume_run cancel_without_cleanup";
 
-/// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted.
+/// The calls that start nothing. A cancellation only releases dependents and cleanups that were authorized when they were submitted,
+/// and a signal only the steps of a run; `jobs::gates` tests its permissions.
 const START_NOTHING: &str = "show list why cancel watch schedule schedules output status handover set_priority vips vip_why \
     config_get config_history operations finish_upgrade forget_node incarnation audit changes compare_tasks workers wait jobs \
-    run acknowledge notify_targets trends failures adopt_archive";
+    run signal acknowledge notify_targets trends failures adopt_archive";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {

@@ -368,6 +368,16 @@ impl Api for Fake {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
     }
 
+    async fn signal(
+        self,
+        _: Context,
+        _: Via,
+        id: String,
+        _: proto::gate::Signal,
+    ) -> Result<proto::gate::SignalReceipt, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
+    }
+
     async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {
         Ok(())
     }

@@ -4,6 +4,7 @@ mod access;
 mod all_nodes;
 mod details;
 mod examples;
+mod gates;
 mod notifications;
 mod runs;
 

@@ -5,6 +5,7 @@ mod branches;
 mod cleanup_faults;
 mod cleanups;
 mod fixture;
+mod gates;
 mod interactions;
 mod nodes;
 mod notices;

@@ -65,6 +65,8 @@ impl Worker {
             snoozed: false,
             isolate: false,
             log: None,
+            decision: None,
+            decided: None,
             checkpoint: None,
             started_ms: None,
         });

@@ -1,0 +1,137 @@
+//! Gates and signals. A *gate* is a step that the leader finishes without an attempt: after a time, or when a signal arrives.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::TaskId;
+use crate::task::TaskSpec;
+
+/// The maximum size of a signal's value, in bytes.
+pub const VALUE_BYTES_MAX: usize = 4_096;
+
+/// The maximum length of the name of a signal or of a workflow's step, in bytes.
+pub const NAME_BYTES_MAX: usize = 128;
+
+/// The event that a step waits for. The step's task is `blocked` until then, and holds no slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Gate {
+    /// The name of the awaited signal. Not set for a sleep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal: Option<String>,
+    /// The duration of the sleep or the timeout for the signal, in milliseconds from the creation of the task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_ms: Option<u64>,
+    /// Whether the owner of the run cannot approve the step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub excludes_owner: bool,
+    /// The signal that has finished the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received: Option<Received>,
+}
+
+/// Returns a gate that waits for a signal, or else sleeps. This is a free function because [`Gate`] is public API.
+pub fn gate(signal: Option<String>, wait_ms: Option<u64>) -> Gate {
+    Gate { signal, wait_ms, ..Gate::default() }
+}
+
+/// Returns the task of a gate, without its position in the run.
+pub fn task(gate: &Gate) -> TaskSpec {
+    TaskSpec::new(if gate.signal.is_some() { "signal" } else { "sleep" }, Vec::new())
+}
+
+/// Returns true if the gate accepts an approval from the caller `by`, in a run that belongs to `owner`.
+pub fn accepts_approval(gate: &Gate, owner: Option<&str>, by: Option<&str>) -> bool {
+    !gate.excludes_owner || by.is_some() && by != owner
+}
+
+/// The sender and the time of a signal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Received {
+    /// The caller, as named in access rules. Null if the node could not identify it.
+    #[serde(default)]
+    pub by: Option<String>,
+    /// The time at which the leader stored the signal, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether the signal fails the step.
+    #[serde(default)]
+    pub rejected: bool,
+}
+
+/// A signal for a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signal {
+    /// The name of the signal.
+    pub name: String,
+    /// The result of the gate, as JSON.
+    pub value: String,
+    /// Whether the signal fails the gate.
+    #[serde(default)]
+    pub reject: bool,
+    /// The caller, as named in access rules. The receiving node overwrites this field.
+    #[serde(default)]
+    pub by: Option<String>,
+}
+
+impl Signal {
+    /// Validates the name and the value.
+    ///
+    /// # Errors
+    /// Returns a message that describes the first problem.
+    pub fn check(&self) -> Result<(), String> {
+        check_name(&self.name)?;
+        if self.value.len() > VALUE_BYTES_MAX {
+            let bytes = self.value.len();
+            return Err(format!(
+                "the signal's value is too large ({bytes} bytes, maximum {VALUE_BYTES_MAX})"
+            ));
+        }
+        serde_json::from_str::<&RawValue>(&self.value)
+            .map(drop)
+            .map_err(|error| format!("the signal's value is not valid JSON: {error}"))
+    }
+
+    /// Returns the record of this signal if it is stored at the given time.
+    pub fn received(&self, at_ms: u64) -> Received {
+        Received { by: self.by.clone(), at_ms, rejected: self.reject }
+    }
+
+    /// Returns true if this signal repeats a stored one. The sender, white space and the order of keys do not matter.
+    pub fn repeats(&self, stored: &Received, value: &str) -> bool {
+        let parse = |json| serde_json::from_str::<Value>(json).ok();
+        self.reject == stored.rejected
+            && (self.value == value || parse(&self.value).is_some_and(|own| Some(own) == parse(value)))
+    }
+}
+
+/// A stored signal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SignalReceipt {
+    /// The ID of the run.
+    pub run: TaskId,
+    /// The name of the signal.
+    pub name: String,
+    /// The caller that first sent the signal. Null if the node could not identify it.
+    pub by: Option<String>,
+    /// The time at which the leader stored the signal, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether the signal fails its step.
+    pub rejected: bool,
+}
+
+/// Validates the name of a signal, or of a workflow's step or value.
+///
+/// # Errors
+/// The name is empty or too long, or contains a control character.
+pub fn check_name(name: &str) -> Result<(), String> {
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control) {
+        return Ok(());
+    }
+    let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+    Err(format!("invalid name {name:?}: expected 1 to {NAME_BYTES_MAX} bytes of printable text"))
+}

@@ -1,0 +1,134 @@
+//! Signals for runs, and descriptions of their open gates.
+
+use std::time::Duration;
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::gate::{Received, Signal, SignalReceipt, accepts_approval};
+use proto::progress::Progress;
+use proto::{TaskId, level};
+use task_engine::{Control, Engine, Now, Reason, invalid, span};
+use task_store::Task;
+
+/// Stores a signal. `prefix` selects a run, or one of its gates.
+///
+/// # Errors
+/// The signal is invalid or differs from a stored one, no gate waits for it, or the gate excludes the caller.
+pub fn signal(
+    engine: &mut Control<'_>,
+    now: Now,
+    prefix: &str,
+    signal: &Signal,
+) -> Result<SignalReceipt, ApiError> {
+    engine.require(level::FOURTH, level::GATES_ARE)?;
+    signal.check().map_err(invalid)?;
+    let target = engine.db().find(prefix)?;
+    let is_awaited =
+        |task: &&Task| task.gate().is_some_and(|gate| gate.signal.as_ref() == Some(&signal.name));
+    let (run, gates): (_, Vec<_>) = match engine.db().run_of(target) {
+        Some(run) if is_awaited(&target) => (run, vec![target]),
+        _ if target.run.is_some() => (target, engine.db().steps_of(target).filter(is_awaited).collect()),
+        _ => {
+            let (id, name) = (target.id(), &signal.name);
+            return Err(invalid(format!(
+                "task {id} is neither a run nor a step that waits for signal {name}"
+            )));
+        }
+    };
+    let id = run.id();
+    let open: Vec<_> = gates.iter().filter(|gate| !gate.state().is_final()).collect();
+    let received = match open.first().and_then(|task| task.gate()) {
+        Some(gate)
+            if !signal.reject && !accepts_approval(gate, run.spec.owner.as_deref(), signal.by.as_deref()) =>
+        {
+            return Err(ApiError::forbidden(format!(
+                "permission denied: signal {} must come from an identified caller other than the run's owner",
+                signal.name
+            )));
+        }
+        Some(_) => {
+            let received = signal.received(now.wall_ms);
+            for gate in Vec::from_iter(open.iter().map(|gate| gate.id())) {
+                engine.signal_gate(now, gate, received.clone(), &signal.value);
+            }
+            received
+        }
+        None => {
+            // A resumed run may be about to repeat the gate, and then needs a new signal.
+            let round = run.run.as_ref().map(|record| record.round);
+            let counts = |gate: &&&Task| run.state().is_final() || gate.step_of().map(|of| of.round) == round;
+            let stored = gates.last().filter(counts).and_then(|gate| stored_signal(engine, gate));
+            let (received, value) = stored.ok_or_else(|| not_waiting(run, signal))?;
+            check_repetition(id, signal, received, &value)?
+        }
+    };
+    let Received { by, at_ms, rejected, .. } = received;
+    Ok(SignalReceipt { run: id, name: signal.name.clone(), by, at_ms, rejected })
+}
+
+/// Returns the signal that has finished a gate, with its value.
+pub(crate) fn stored_signal(engine: &Engine, gate: &Task) -> Option<(Received, String)> {
+    gate.gate()?.received.clone().zip(engine.step_result(gate.id()).ok()?)
+}
+
+/// Returns the stored signal if `signal` repeats it.
+pub(crate) fn check_repetition(
+    run: TaskId,
+    signal: &Signal,
+    stored: Received,
+    value: &str,
+) -> Result<Received, ApiError> {
+    if signal.repeats(&stored, value) {
+        return Ok(stored);
+    }
+    let what = match (stored.rejected, signal.reject) {
+        (true, false) => "rejected",
+        (false, true) => "approved",
+        _ => "sent with another value",
+    };
+    let by = stored.by.map(|by| format!(" by {by}")).unwrap_or_default();
+    Err(ApiError::new(
+        ApiErrorKind::Conflict,
+        format!("signal {} of run {run} was already {what}{by}", signal.name),
+    ))
+}
+
+pub(crate) fn not_waiting(run: &Task, signal: &Signal) -> ApiError {
+    let (id, state) = (run.id(), run.state());
+    let message = if state.is_final() {
+        format!("run {id} has already finished (state: {state})")
+    } else {
+        format!("run {id} is not waiting for signal {}; see taskd job status {id}", signal.name)
+    };
+    ApiError::new(ApiErrorKind::Conflict, message)
+}
+
+/// Explains what an open gate waits for. Returns `None` for other tasks.
+pub fn why_gate(now: Now, task: &Task) -> Option<Reason> {
+    let gate = task.gate()?;
+    let left = gate.wait_ms.map(|ms| {
+        span(Duration::from_millis(ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms))))
+    });
+    let Some(name) = &gate.signal else { return Some((format!("sleeping for another {}", left?), None)) };
+    let from = if gate.excludes_owner { " from a caller other than the run's owner" } else { "" };
+    let timeout = left.map(|left| format!(", which times out in {left}")).unwrap_or_default();
+    // The name of a workflow's signal is not safe in a shell command.
+    let argument = if jobs::is_step_name(name) { name } else { "NAME" };
+    Some((
+        format!("waiting for signal {name}{from}{timeout}"),
+        Some(format!("taskd task signal {} {argument}", task.id())),
+    ))
+}
+
+/// Adds the first signal that a run waits for to its progress, so that approvers find the run in lists.
+pub(crate) fn with_open_gate(run: &jobs::Run, progress: Progress) -> Progress {
+    let steps = &run.job().steps;
+    let has_open_tasks = |step: &usize| steps[*step].gate.is_some() && run.counts(*step).running > 0;
+    let mut open = (0..steps.len()).filter(has_open_tasks);
+    match open.find_map(|step| steps[step].gate.as_ref()?.signal.as_ref()) {
+        Some(name) => {
+            let message = format!("{}; waiting for signal {name}", progress.message.unwrap_or_default());
+            Progress::new(progress.percent, Some(&message))
+        }
+        None => progress,
+    }
+}

@@ -1,0 +1,56 @@
+//! Gates: blocked steps that a timer or a signal finishes. The deadline and the signal are in the task's record.
+
+use std::time::Duration;
+
+use placement::Now;
+use proto::TaskId;
+use proto::gate::Received;
+use proto::task::TaskState;
+use task_store::Returned;
+
+use super::Engine;
+use super::control::Control;
+use crate::describe::span;
+
+impl Engine {
+    /// Sets the timer of an open gate. Has no effect on other tasks.
+    pub(super) fn await_gate(&mut self, now: Now, id: TaskId) {
+        let Some(task) = self.db.get(id) else { return };
+        if let Some(wait_ms) = task.gate().and_then(|gate| gate.wait_ms) {
+            let left_ms = wait_ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms));
+            self.waiting.delay(id, now.at + Duration::from_millis(left_ms));
+        }
+    }
+
+    /// Finishes a gate whose time has passed. Returns false if the task is not a gate.
+    pub(super) fn expire_gate(&mut self, now: Now, id: TaskId) -> bool {
+        let Some(gate) = self.db.get(id).and_then(|task| task.gate()) else { return false };
+        let wait = span(Duration::from_millis(gate.wait_ms.unwrap_or(0)));
+        match gate.signal.as_ref().map(|name| format!("signal {name} did not arrive within {wait}")) {
+            Some(note) => self.finish(now, id, TaskState::TimedOut, Some(&note)),
+            None => self.finish(now, id, TaskState::Succeeded, None),
+        }
+        true
+    }
+}
+
+impl Control<'_> {
+    /// Finishes an open gate with a signal, whose value becomes the result.
+    pub fn signal_gate(&mut self, now: Now, id: TaskId, received: Received, value: &str) {
+        let name = self.db.get(id).and_then(|task| task.gate()?.signal.as_deref()).unwrap_or_default();
+        let note = received.rejected.then(|| {
+            let by = received.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+            let reason = if value == "null" { String::new() } else { format!(": {value}") };
+            format!("signal {name} was rejected{by}{reason}")
+        });
+        let state = if received.rejected { TaskState::Failed } else { TaskState::Succeeded };
+        self.0.stop_waiting(id);
+        self.0.db.change(id, |task| {
+            task.returned = Some(Box::new(Returned::Result(value.into())));
+            if let Some(gate) = task.spec.rules.as_mut().and_then(|it| it.step.as_mut()?.gate.as_mut()) {
+                gate.received = Some(received);
+            }
+        });
+        self.0.finish(now, id, state, note.as_deref());
+    }
+}
