@@ -1,5 +1,7 @@
 //! `taskd config check`, `diff`, `apply`, `history` and `export`: the cluster's configuration, not a node's own file.
 
+mod directory;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -23,16 +25,27 @@ use super::output::{self, Output, Tone, ago, bytes, clean, date, json, table};
 use crate::exit::Exit;
 
 pub(super) fn check(output: Output, args: &CheckArgs) -> Result<Exit, Failure> {
-    let text = text(&args.file.file)?;
-    if node_file::is_node_file(&text) {
-        return node_file::check(output, &args.file.file);
-    }
-    if node_file::is_access_file(&text) {
-        return node_file::check_access(output, &args.file.file);
-    }
-    let (_, config) = read(&args.file.file)?;
+    let path = &args.file.file;
+    let (files, config) = if path.is_dir() {
+        directory::read(path).map(|(files, config)| (Some(files), config))?
+    } else {
+        let text = text(path)?;
+        if node_file::is_node_file(&text) {
+            return node_file::check(output, path);
+        }
+        if node_file::is_access_file(&text) {
+            return node_file::check_access(output, path);
+        }
+        (None, parse_file(path, &text)?)
+    };
     let mut verdict = vips::check(&config.services, timing(args.session_timeout, args.tick));
     verdict.warnings.extend(config.job_warnings());
+    verdict.warnings.extend(config.command_warnings());
+    for message in verdict.warnings.iter_mut().chain(&mut verdict.errors) {
+        if let Some(place) = files.as_ref().and_then(|files| files.place_of(message)) {
+            *message = format!("{place}: {message}");
+        }
+    }
     if !verdict.errors.is_empty() {
         let timeout = humantime::format_duration(args.session_timeout);
         let mut message = format!(
@@ -322,10 +335,17 @@ pub(super) async fn show(client: &Client, output: Output, revision: u64) -> Resu
     Ok(Exit::Ok)
 }
 
-/// Reads and parses a configuration file.
+/// Reads and parses a configuration file or directory.
 fn read(path: &Path) -> Result<(String, ClusterConfig), Failure> {
+    if path.is_dir() {
+        return directory::read(path).map(|(files, config)| (files.text, config));
+    }
     let text = text(path)?;
-    if node_file::is_node_file(&text) {
+    parse_file(path, &text).map(|config| (text, config))
+}
+
+fn parse_file(path: &Path, text: &str) -> Result<ClusterConfig, Failure> {
+    if node_file::is_node_file(text) {
         let file = path.display();
         let message = format!(
             "{file} is a node configuration file; expected a cluster configuration with \
@@ -334,14 +354,10 @@ fn read(path: &Path) -> Result<(String, ClusterConfig), Failure> {
         );
         return Err(Failure::new(Exit::Usage, message));
     }
-    match parse(&text) {
-        Ok(config) => Ok((text, config)),
-        Err(errors) => {
-            let lines: Vec<_> = errors.0.iter().map(|problem| format!("\n  {problem}")).collect();
-            let message = format!("{} is invalid:{}", path.display(), lines.concat());
-            Err(Failure::new(Exit::Usage, message))
-        }
-    }
+    parse(text).map_err(|errors| {
+        let lines: Vec<_> = errors.0.iter().map(|problem| format!("\n  {problem}")).collect();
+        Failure::new(Exit::Usage, format!("{} is invalid:{}", path.display(), lines.concat()))
+    })
 }
 
 fn parse(text: &str) -> Result<ClusterConfig, ConfigErrors> {

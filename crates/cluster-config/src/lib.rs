@@ -15,6 +15,7 @@
 //! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule comes back as the same one.
 
 mod diff;
+mod files;
 mod job;
 mod keys;
 mod quota;
@@ -23,11 +24,13 @@ mod schedule;
 mod task;
 #[cfg(test)]
 mod tests;
+mod warnings;
 mod write;
 
 use std::collections::BTreeMap;
 
 pub use diff::diff;
+pub use files::{Combined, File};
 use proto::config::Workload;
 use proto::level;
 use proto::notify::Condition;

@@ -34,7 +34,15 @@ const CLUSTER_INTRODUCTION: &str = "\
 
 Schedules and the steps of jobs accept the [task options](task-schema.md) as keys. [Jobs](../concepts/jobs.md) and
 [Notifications](../guides/notifications.md) describe the keys of those sections. [`taskd config`](cli.md#taskd-config) lists every
-service key with its default.";
+service key with its default.
+
+`taskd config check`, `diff` and `apply` also accept a directory, so that each team can have its own file. They read the `.toml` files
+in it and in its subdirectories, follow symbolic links, and skip hidden entries and editor backups. Files can refer to each other's
+jobs, but each entry must be in one file. The cluster stores the files as one text, in the order of their paths. A directory without
+`.toml` files is an error.
+
+`taskd config check` warns about text such as `{volumne}` that looks like a placeholder but is not replaced, and about commands that
+[start containers](../concepts/guarantees.md#limitations-of-fencing).";
 
 /// A block of `etc/taskd.toml`.
 #[derive(Default)]

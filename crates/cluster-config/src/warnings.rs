@@ -1,0 +1,184 @@
+//! Warnings about commands that are valid but probably do not work as intended.
+
+use jobs::{Placeholder, Source};
+use proto::job::{Job, JobStep};
+use proto::task::{ExecPayload, TaskSpec};
+
+use crate::ClusterConfig;
+
+/// The clients of container engines.
+const ENGINES: [&str; 5] = ["docker", "docker-compose", "nerdctl", "podman", "podman-compose"];
+
+/// The beginnings of the names of programs in whose own syntax `{name}` is common.
+const BRACE_SYNTAX: [&str; 12] =
+    ["awk", "gawk", "mawk", "jq", "yq", "perl", "python", "node", "ruby", "sed", "xargs", "parallel"];
+
+/// The job and the step that a task belongs to. `None` for the task of a schedule.
+type Scope<'a> = Option<(&'a Job, &'a JobStep)>;
+
+impl ClusterConfig {
+    /// Returns warnings about the commands and payloads of steps and schedules, each beginning with its key.
+    pub fn command_warnings(&self) -> Vec<String> {
+        let steps = self.workload.jobs.iter().flat_map(|(name, job)| {
+            job.steps
+                .iter()
+                .map(move |step| (format!("job.{name}.step.{}", step.name), &step.task, Some((job, step))))
+        });
+        let schedules = self
+            .workload
+            .schedules
+            .iter()
+            .map(|(name, it)| (format!("schedule.{name}"), &it.spec.task, None));
+        let all = steps.chain(schedules).flat_map(|(key, task, scope)| {
+            warnings(task, scope).into_iter().map(move |(field, text)| format!("{key}.{field}: {text}"))
+        });
+        all.collect()
+    }
+}
+
+/// Returns the warnings for a task, each with the key that it concerns.
+fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
+    if task.kind != task_spec::EXEC {
+        let key = if task.rules().job.is_some() { "param" } else { "payload" };
+        let found = unfilled([&*String::from_utf8_lossy(&task.payload)], scope, false);
+        return found.into_iter().map(|text| (key, text)).collect();
+    }
+    let Ok(command) = serde_json::from_slice::<ExecPayload>(&task.payload) else { return Vec::new() };
+    let words = words(&command.argv);
+    let has_braces = words.iter().any(|word| BRACE_SYNTAX.iter().any(|name| program(word).starts_with(name)));
+    let container = container_command(&words).map(|command| {
+        format!(
+            "{command} starts processes outside the task, so a cancellation, a timeout or the fence may not stop them, and \
+             two attempts can overlap; see \"Limitations of fencing\" in the manual"
+        )
+    });
+    let found = [
+        ("command", unfilled(command.argv.iter().map(String::as_str), scope, has_braces)),
+        ("env", unfilled(command.env.values().map(String::as_str), scope, false)),
+        ("cwd", unfilled(command.cwd.as_deref(), scope, false)),
+        ("command", container),
+    ];
+    found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
+}
+
+/// Describes the first text that looks like a placeholder, but that nothing replaces. If the command `has_braces` of its own, only
+/// a name that resembles a real placeholder counts.
+fn unfilled<'a>(
+    texts: impl IntoIterator<Item = &'a str>,
+    scope: Scope<'_>,
+    has_braces: bool,
+) -> Option<String> {
+    let params = || scope.into_iter().flat_map(|(job, _)| &job.params).map(|param| param.name.as_str());
+    texts.into_iter().flat_map(placeholders).find_map(|(text, source)| {
+        let hint = match (source, scope) {
+            (Source::Param(_) | Source::Item, None) if has_braces => return None,
+            (_, None) => "a schedule has no placeholders; its command can read TASKD_TICK".to_owned(),
+            // `jobs::check` has rejected every placeholder that refers to an existing value and is not replaced.
+            (Source::Param(name), _) if params().any(|param| param == name) => return None,
+            (Source::Step(name), Some((job, _))) if job.steps.iter().any(|step| step.name == name) => {
+                return None;
+            }
+            (Source::Param(name), _) => match text::nearest(name, params()) {
+                Some(near) => format!("did you mean {{{near}}}, as an argument of its own?"),
+                None if has_braces => return None,
+                None => "the job has no such parameter".to_owned(),
+            },
+            (Source::Step(_), _) => "the job has no such step".to_owned(),
+            (Source::Item, Some((_, step))) if has_braces || step.for_each.is_some() => return None,
+            (Source::Item, _) => "the step has no for_each".to_owned(),
+        };
+        Some(format!("{text} is not replaced: {hint}"))
+    })
+}
+
+/// Returns the placeholders within a text, except for forms such as `${name}`, `%{name}` and `{{name}}`.
+fn placeholders(text: &str) -> impl Iterator<Item = (&str, Source<'_>)> {
+    text.match_indices('{').filter_map(|(start, _)| {
+        let candidate = text.get(start..=start + 1 + text[start + 1..].find(['{', '}'])?)?;
+        let is_literal = text[..start].ends_with(['$', '%', '@', '^', '\\', '{']);
+        Some((candidate, Placeholder::parse(candidate).filter(|_| !is_literal)?.source))
+    })
+}
+
+/// Splits the arguments into words, including those of inline scripts.
+fn words(argv: &[String]) -> Vec<&str> {
+    let words = argv
+        .iter()
+        .flat_map(|argument| argument.split(|c: char| c.is_whitespace() || ";|&()`'\"\\".contains(c)));
+    words.filter(|word| !word.is_empty()).collect()
+}
+
+fn program(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word)
+}
+
+/// Returns the first command among `words` that has a container engine start a process, such as `docker run`.
+fn container_command(words: &[&str]) -> Option<String> {
+    let (mut command, mut follows_option) = (None::<String>, false);
+    for word in words {
+        command = match (command, *word) {
+            (Some(command), "run" | "exec") => return Some(format!("{command} {word}")),
+            (Some(command), "compose" | "container") if !command.contains(' ') => {
+                Some(format!("{command} {word}"))
+            }
+            (Some(command), _) if follows_option || word.starts_with('-') => Some(command),
+            _ => ENGINES.contains(&program(word)).then(|| program(word).to_owned()),
+        };
+        follows_option = word.starts_with('-') && !word.contains('=');
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn commands_that_probably_do_not_work_are_reported() {
+        let step = "[job.j]\nparams.volume = 'v'\nstep.s.";
+        let schedule = "[schedule.s]\ncron = '@daily'\n";
+        for (section, keys, expected) in [
+            (
+                step,
+                "command = ['ls', '--of={volumne}']",
+                "job.j.step.s.command: {volumne} is not replaced: did you mean {volume}",
+            ),
+            (step, "command = ['sh', '-c', 'ls {volumne} | awk 1']", "did you mean {volume}"),
+            (step, "command = ['ls', '/{date}']", "no such parameter"),
+            (step, "command = ['ls', '/{steps.other}']", "no such step"),
+            (step, "command = ['ls', '/{item}']", "no for_each"),
+            (
+                step,
+                "kind = 'noop'\nstep.s.payload = { path = '/{volumne}' }",
+                "job.j.step.s.payload: {volumne}",
+            ),
+            (
+                schedule,
+                "command = ['load', '{date}']",
+                "schedule.s.command: {date} is not replaced: a schedule has",
+            ),
+            (schedule, "command = ['load']\nenv.DAY = '{tick}'", "schedule.s.env: {tick}"),
+            (step, "command = ['docker', 'run', 'image']", "docker run starts processes outside"),
+            (schedule, "command = ['sh', '-c', 'cd /a&&sudo /bin/podman run x']", "podman run starts"),
+            (
+                step,
+                "command = ['docker', '--context', 'a', 'compose', '-f', 'b.yml', 'run', 'x']",
+                "docker compose run",
+            ),
+            (
+                step,
+                "command = ['sh', '-c', 'nerdctl pull x; nerdctl container exec x y']",
+                "nerdctl container exec",
+            ),
+            (
+                step,
+                "command = ['ls', '{volume}', '{{volume}}', '{{date}}', '${HOME}', '%{http_code}', '{}', '{a,b}', '{é']",
+                "",
+            ),
+            (schedule, "command = ['sh', '-c', \"ls | awk '{print}'\"]", ""),
+            (schedule, "command = ['sh', '-c', 'docker pull run; cargo run']", ""),
+        ] {
+            let warnings = crate::parse(&format!("{section}{keys}"), 0).unwrap().command_warnings();
+            assert_eq!(warnings.len(), usize::from(!expected.is_empty()), "{keys}: {warnings:?}");
+            assert!(warnings.concat().contains(expected), "{keys}: {warnings:?}");
+        }
+    }
+}
