@@ -344,6 +344,32 @@ tests:
         runbook: docs/guides/monitoring.md#taskdnoworkers
   - {eval_time: 16m, alertname: TaskdNoWorkers, exp_alerts: []}
 
+# The outbox shop lags for 15 minutes and has invalid rows, and mail lags briefly.
+- interval: 1m
+  input_series:
+  - {series: 'taskd_relay_lag_seconds{job="taskd",instance="n1",outbox="shop"}', values: '400x14 0x5'}
+  - {series: 'taskd_relay_invalid_rows{job="taskd",instance="n1",outbox="shop"}', values: '2x20'}
+  - {series: 'taskd_relay_lag_seconds{job="taskd",instance="n1",outbox="mail"}', values: '400x3 0x16'}
+  - {series: 'taskd_relay_invalid_rows{job="taskd",instance="n1",outbox="mail"}', values: '0x20'}
+  alert_rule_test:
+  - eval_time: 11m
+    alertname: TaskdOutboxLags
+    exp_alerts:
+    - exp_labels: {job: taskd, outbox: shop, severity: warning}
+      exp_annotations:
+        summary: Due rows of outbox shop are not reaching cluster taskd
+        description: The rows are kept and submitted later. taskd worker list shows the relays and the backlog.
+        runbook: docs/guides/monitoring.md#taskdoutboxlags
+  - {eval_time: 16m, alertname: TaskdOutboxLags, exp_alerts: []}
+  - eval_time: 6m
+    alertname: TaskdOutboxInvalid
+    exp_alerts:
+    - exp_labels: {job: taskd, outbox: shop, severity: warning}
+      exp_annotations:
+        summary: Outbox shop has invalid rows (2)
+        description: These tasks do not run. Each row contains its error.
+        runbook: docs/guides/monitoring.md#taskdoutboxinvalid
+
 # ops fails for 20 minutes, chat fails briefly, and busy always has waiting events but never fails.
 - interval: 1m
   input_series:

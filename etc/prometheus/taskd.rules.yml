@@ -120,6 +120,24 @@ groups:
       description: The tasks wait until a worker for this kind connects. taskd worker list shows the connected workers.
       runbook: docs/guides/monitoring.md#taskdnoworkers
 
+  - alert: TaskdOutboxLags
+    expr: max by (job, outbox) (taskd_relay_lag_seconds) > 300
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Due rows of outbox {{ $labels.outbox }} are not reaching cluster {{ $labels.job }}
+      description: The rows are kept and submitted later. taskd worker list shows the relays and the backlog.
+      runbook: docs/guides/monitoring.md#taskdoutboxlags
+
+  - alert: TaskdOutboxInvalid
+    expr: max by (job, outbox) (taskd_relay_invalid_rows) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: Outbox {{ $labels.outbox }} has invalid rows ({{ $value }})
+      description: These tasks do not run. Each row contains its error.
+      runbook: docs/guides/monitoring.md#taskdoutboxinvalid
+
   - alert: TaskdLogFills
     expr: max by (job) (taskd_log_live_bytes / taskd_log_budget_bytes) > 0.8
     for: 5m

@@ -1,4 +1,4 @@
-//! Grants: permission to run or submit worker tasks of certain kinds, or to start or approve certain jobs, independent of a role.
+//! Grants: permission to run or submit worker tasks of certain kinds, or to start, view or approve certain jobs, without a role.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,12 +20,18 @@ pub struct Grants {
     pub run: Patterns,
     /// The jobs whose runs the caller can view and approve. See [`may_approve`](Self::may_approve).
     pub approve: Patterns,
+    /// The jobs whose runs the caller can read, regardless of their owner. See [`may_view`](Self::may_view).
+    pub view: Patterns,
 }
 
 impl Grants {
     /// Returns true if nothing is granted.
     pub fn is_empty(&self) -> bool {
-        self.work.is_empty() && self.submit.is_empty() && self.run.is_empty() && self.approve.is_empty()
+        self.work.is_empty()
+            && self.submit.is_empty()
+            && self.run.is_empty()
+            && self.approve.is_empty()
+            && self.view.is_empty()
     }
 
     /// Returns true if the `run` grant covers the job with this name.
@@ -38,19 +44,30 @@ impl Grants {
         self.approve.covers(job)
     }
 
+    /// Returns true if the `view` grant covers the job with this name.
+    pub fn may_view(&self, job: &str) -> bool {
+        self.view.covers(job)
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         self.work.0.extend(other.work.0.iter().cloned());
         self.submit.0.extend(other.submit.0.iter().cloned());
         self.run.0.extend(other.run.0.iter().cloned());
         self.approve.0.extend(other.approve.0.iter().cloned());
+        self.view.0.extend(other.view.0.iter().cloned());
     }
 }
 
 /// Formats the grants that are not empty, such as `work = ["shop.*"] and run = ["backup"]`.
 impl fmt::Display for Grants {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all =
-            [("work", &self.work), ("submit", &self.submit), ("run", &self.run), ("approve", &self.approve)];
+        let all = [
+            ("work", &self.work),
+            ("submit", &self.submit),
+            ("run", &self.run),
+            ("approve", &self.approve),
+            ("view", &self.view),
+        ];
         let given = all.into_iter().filter(|(_, patterns)| !patterns.is_empty());
         let given: Vec<_> = given.map(|(key, patterns)| format!("{key} = {patterns}")).collect();
         f.write_str(&text::and(&given))

@@ -252,11 +252,13 @@ impl Rules {
         for (name, token) in &self.tokens {
             hash.update(format!("{name} {token}\n"));
         }
-        for (entry, Grants { work, submit, run, approve }) in &self.grants {
+        for (entry, Grants { work, submit, run, approve, view }) in &self.grants {
             hash.update(format!("{entry} {work} {submit} {run}\n"));
-            // Rules without this grant have the same hash as in release 0.3.
-            if !approve.is_empty() {
-                hash.update(format!("approve {approve}\n"));
+            // Rules without these grants have the same hash as in release 0.3.
+            for (key, jobs) in
+                [("approve", approve), ("view", view)].into_iter().filter(|(_, it)| !it.is_empty())
+            {
+                hash.update(format!("{key} {jobs}\n"));
             }
         }
         text::hex(&hash.finalize()[..6])

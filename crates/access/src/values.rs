@@ -67,15 +67,16 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
             "submit" => grants.submit = patterns("submit", value)?,
             "run" => grants.run = patterns("run", value)?,
             "approve" => grants.approve = patterns("approve", value)?,
+            "view" => grants.view = patterns("view", value)?,
             "sha256" if is_token => sha256 = Some(text()?.to_ascii_lowercase()),
             "expires" if is_token => expires = Some(text()?),
             other if is_token => {
                 return Err((
                     at,
-                    unknown_key(other, &["sha256", "expires", "work", "submit", "run", "approve"]),
+                    unknown_key(other, &["sha256", "expires", "work", "submit", "run", "approve", "view"]),
                 ));
             }
-            other => return Err((at, unknown_key(other, &["work", "submit", "run", "approve"]))),
+            other => return Err((at, unknown_key(other, &["work", "submit", "run", "approve", "view"]))),
         }
     }
     let mut table = Table { name: name.to_owned(), token: None, grants: None };
@@ -96,14 +97,14 @@ fn table(kind: &str, name: &str, at: usize, fields: &DeTable<'_>) -> Result<Tabl
 }
 
 fn shape(kind: &str, at: usize) -> Slip {
-    let keys = if kind == "token" { "a sha256 key" } else { "a work, submit or run key" };
+    let keys = if kind == "token" { "a sha256 key" } else { "a work, submit, run, view or approve key" };
     (at, format!("a {kind} must be a [{kind}.NAME] table with {keys}"))
 }
 
 fn patterns(key: &str, value: &Spanned<DeValue<'_>>) -> Result<Patterns, Slip> {
     let mut patterns = Patterns::default();
     let (is_for_jobs, example) =
-        if matches!(key, "run" | "approve") { (true, "backup") } else { (false, "shop.*") };
+        if matches!(key, "run" | "approve" | "view") { (true, "backup") } else { (false, "shop.*") };
     for item in list(value) {
         let at = item.span().start;
         let DeValue::String(pattern) = item.get_ref() else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::task::TaskSpec;
-use proto::worker::Session;
+use proto::worker::{RelayReport, Session};
 use proto::{AttemptId, Incarnation, NodeId};
 use sha2::{Digest, Sha256};
 
@@ -87,6 +87,8 @@ pub struct Worker {
     pub deferred: BTreeMap<AttemptId, Instant>,
     /// The errors in the application's setup that the latest request has reported.
     pub problems: Vec<String>,
+    /// The latest report, if the session is that of an outbox relay.
+    pub relay: Option<Box<RelayReport>>,
     /// The time at which the worker last declined each function, by the hash of its kind and name.
     declined: BTreeMap<u64, Instant>,
 }
@@ -185,6 +187,7 @@ impl Sessions {
             cancelling: BTreeSet::new(),
             deferred: BTreeMap::new(),
             problems: Vec::new(),
+            relay: None,
             declined: BTreeMap::new(),
         };
         self.workers.insert(id.name.clone(), worker);

@@ -35,6 +35,9 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         }
         ApiResponse::ResumeRun(answer) => of(answer, |plan| (vec![plan.run.to_string()], None)),
         ApiResponse::Signal(answer) => of(answer, |receipt| (vec![receipt.run.to_string()], None)),
+        ApiResponse::Backfill(answer) => {
+            of(answer, |plan| (Vec::new(), Some(format!("{} runs", plan.backfill.total))))
+        }
         ApiResponse::Restricted(answer) => answer.as_deref().map_or_else(failed, outcome),
         ApiResponse::Handover(answer) => of(answer, |leader| (vec![leader.to_string()], None)),
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {

@@ -48,7 +48,7 @@ pub(super) use self::job::{JobArgs, JobCommand, ResumeArgs, RunArgs, RunsArgs, S
 pub(super) use self::operate::{
     DrainArgs, NodeArgs, NodeCommand, PauseArgs, QuotaArgs, QuotaCommand, SetQuotaArgs, Tasks,
 };
-pub(super) use self::schedule::{AddArgs, ScheduleArgs, ScheduleCommand};
+pub(super) use self::schedule::{AddArgs, BackfillArgs, ScheduleArgs, ScheduleCommand};
 pub(super) use self::task::{
     AckArgs, CancelArgs, LogsArgs, RetryArgs, SignalArgs, SubmitArgs, TaskArgs, TaskCommand, TaskId, WaitArgs,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{CallError, Client, JobCalls as _};
 use proto::api::ListFilter;
-use proto::job::{self, JobName, Resume, RunQuery, RunSummary};
+use proto::job::{self, JobName, Resume, RunQuery, RunSummary, RunView};
 use proto::task::{TaskSpec, TaskView, check_run_options};
 use serde_json::json;
 
@@ -47,7 +47,11 @@ pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) 
 }
 
 async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, Failure> {
-    let spec = spec(args).map_err(|message| Failure::new(Exit::Usage, message))?;
+    let repeated = match &args.again {
+        Some(run) => Some(client.run(run, RunQuery::default()).await?),
+        None => None,
+    };
+    let spec = spec(args, repeated.as_ref()).map_err(|message| Failure::new(Exit::Usage, message))?;
     let Some(accepted) = submit::send(client, spec, SUBMIT_WITHIN).await? else {
         return Ok(Exit::Interrupted);
     };
@@ -86,12 +90,18 @@ async fn start(client: &Client, output: Output, args: &RunArgs) -> Result<Exit, 
 }
 
 /// Builds and checks the task that runs the job.
-fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
+fn spec(args: &RunArgs, repeated: Option<&RunView>) -> Result<TaskSpec, String> {
     let mut params = BTreeMap::new();
     if let Some((name, _)) = args.params.iter().find(|(name, value)| params.insert(name, value).is_some()) {
         return Err(format!(
             "parameter {name:?} is given more than once; separate the items of a list with commas"
         ));
+    }
+    if let Some(run) = repeated {
+        if run.task.spec.rules().job.as_ref() != Some(&args.job) {
+            return Err(format!("task {} is not a run of job {}", run.task.id, args.job));
+        }
+        run.params.iter().for_each(|(name, value)| _ = params.entry(name).or_insert(value));
     }
     if args.idempotency_key.as_deref() == Some("") {
         return Err(TaskSpec::EMPTY_KEY.to_owned());
@@ -100,6 +110,8 @@ fn spec(args: &RunArgs) -> Result<TaskSpec, String> {
     let payload = if params.is_empty() { String::new() } else { json!(params).to_string() };
     let mut spec = TaskSpec::new(job::KIND, payload.into_bytes());
     spec.rules.get_or_insert_default().job = Some(args.job.clone());
+    spec.rules.get_or_insert_default().repeats =
+        repeated.filter(|run| run.task.spec.origin.is_some()).map(|run| run.task.id);
     spec.name.clone_from(&args.name);
     spec.idempotency_key.clone_from(&args.idempotency_key);
     spec.run_timeout_ms = args.timeout.map(proto::millis);
@@ -197,6 +209,7 @@ fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
         submitted_ms: task.submitted_ms,
         started_ms: task.run_started_ms,
         finished_ms: task.finished_ms,
+        params: task.params.clone(),
     };
     Some((task.spec.rules().job.clone()?, summary))
 }

@@ -6,6 +6,7 @@ mod applied;
 mod archive;
 mod args;
 mod audit;
+mod backfill;
 mod batch;
 mod bulk;
 mod cert;
@@ -122,6 +123,7 @@ pub fn main() -> Exit {
             ScheduleCommand::Resume(args) => schedule::order(client, output, args.resume()).await,
             ScheduleCommand::Remove(args) => schedule::order(client, output, args.remove()).await,
             ScheduleCommand::Trigger(args) => schedule::trigger(client, output, &args.name).await,
+            ScheduleCommand::Backfill(args) => backfill::main(client, output, args).await,
         }),
         Command::Cluster(args) => on_client(&args.common, async |client, output| match &args.command {
             ClusterCommand::Status => cluster::status(client, output).await,

@@ -94,6 +94,9 @@ pub(super) async fn order(client: &Client, output: Output, order: ScheduleOrder)
         format!("schedule {} {}{next}", schedule.name, if changed { did } else { had })
     };
     output.either(|| json!({ "changed": changed, "schedule": json(&schedule) }), text)?;
+    if removed && schedule.backfill.as_ref().is_some_and(|backfill| backfill.finished_ms.is_none()) {
+        output::say("taskd: the schedule's backfill starts no further runs");
+    }
     if changed && reverts && schedule.configured && !output.is_json() {
         output::say(&format!(
             "taskd: schedule {} is defined in the cluster configuration; update it there too, or the \
@@ -252,6 +255,7 @@ fn describe(schedule: &ScheduleView) -> String {
         let what = if index == 0 { "next runs" } else { "" };
         rows.push((what, format!("{} (in {})", date(*next), span(next.saturating_sub(now)))));
     }
+    rows.extend(schedule.backfill.iter().flat_map(|backfill| super::backfill::rows(backfill, &spec.zone)));
     if schedule.runs.is_empty() {
         return fields(&rows);
     }

@@ -84,7 +84,8 @@ fn describe(task: &TaskView) -> String {
     if let Some(origin) = &spec.origin {
         let (how, at) =
             (if origin.triggered { "triggered at" } else { "scheduled for" }, date(origin.tick_ms));
-        rows.push(("schedule", format!("{}, {how} {at}", origin.schedule)));
+        let backfill = if origin.backfill { " (backfill)" } else { "" };
+        rows.push(("schedule", format!("{}, {how} {at}{backfill}", origin.schedule)));
     }
     if let Some(step) = &spec.rules().step {
         rows.push(("step", format!("{} of run {}", step.step, step.run)));

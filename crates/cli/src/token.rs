@@ -12,10 +12,15 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
     let (secret, sha256) = access::new_token(rand::rng().random());
     let name = &args.name;
     let expires = args.expires.as_ref().map(|day| format!("expires = {day:?}\n")).unwrap_or_default();
-    let grants =
-        [("work", &args.work), ("submit", &args.submit), ("run", &args.run), ("approve", &args.approve)]
-            .into_iter()
-            .filter(|(_, kinds)| !kinds.is_empty());
+    let grants = [
+        ("work", &args.work),
+        ("submit", &args.submit),
+        ("run", &args.run),
+        ("approve", &args.approve),
+        ("view", &args.view),
+    ]
+    .into_iter()
+    .filter(|(_, kinds)| !kinds.is_empty());
     let grants: String = grants.map(|(key, kinds)| format!("{key} = {kinds:?}\n")).collect();
     let lines = format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}{grants}");
     let role =
@@ -27,6 +32,7 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
         serde_json::json!({
             "name": name, "token": secret, "sha256": sha256, "expires": args.expires,
             "work": args.work, "submit": args.submit, "run": args.run, "approve": args.approve,
+            "view": args.view,
         })
     };
     output.either(json, || {

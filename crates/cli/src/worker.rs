@@ -2,7 +2,7 @@
 
 use client::Client;
 use proto::task::{TaskState, TaskView};
-use proto::worker::{KindView, TaskError, WorkerList, WorkerState, WorkerView};
+use proto::worker::{KindView, RelayView, TaskError, WorkerList, WorkerState, WorkerView};
 
 use super::failure::Failure;
 use super::output::{self, Output, Tone, json, span, table};
@@ -46,6 +46,10 @@ fn describe(list: &WorkerList) -> String {
             &rows,
         ));
     }
+    if !list.relays.is_empty() {
+        let rows: Vec<_> = list.relays.iter().map(relay_row).collect();
+        parts.push(table(&["RELAY", "OUTBOX", "LAG", "INVALID ROWS", "LAST SEEN"], &rows));
+    }
     parts.extend(list.oldest_result_ms.map(|ms| format!("the oldest retained result is {} old", span(ms))));
     parts.join("\n\n")
 }
@@ -70,6 +74,17 @@ fn worker_row(worker: &WorkerView) -> (Tone, Vec<String>) {
         kinds,
     ];
     (tone, cells)
+}
+
+fn relay_row(relay: &RelayView) -> (Tone, Vec<String>) {
+    let cells = vec![
+        relay.worker.to_string(),
+        relay.outbox.clone(),
+        span(relay.lag_ms),
+        relay.invalid.to_string(),
+        format!("{} ago", span(relay.last_seen_ms)),
+    ];
+    (if relay.invalid > 0 { Tone::Bad } else { Tone::Plain }, cells)
 }
 
 fn kind_row(kind: &KindView) -> (Tone, Vec<String>) {

@@ -40,7 +40,7 @@ pub use archive::ArchiveCalls;
 pub use command::Command;
 pub use handle::{Handle, ResultError, SubmitError};
 pub use jobs::JobCalls;
-pub use schedules::{Schedule, draw_schedule_id};
+pub use schedules::{Schedule, backfill, draw_schedule_id};
 pub use submit::draw_id;
 pub use task::{PayloadError, Task};
 

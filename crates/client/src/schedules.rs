@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::ScheduleId;
+use proto::backfill::{BackfillPlan, BackfillRequest};
 use proto::level;
 use proto::schedule::{
     Misfire, Overlap, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView,
@@ -125,6 +126,18 @@ impl Client {
             }
         }
     }
+}
+
+/// Starts, previews or cancels the backfill of a schedule.
+///
+/// # Errors
+/// Returns an error if the leader or the contacted node runs a release before 0.4.0. See [`CallError`] for other errors.
+pub async fn backfill(
+    client: &Client,
+    name: ScheduleName,
+    request: BackfillRequest,
+) -> Result<BackfillPlan, CallError> {
+    client.call_since("0.4.0", TimeLimits::short(), Repeat::Yes, rpc!(backfill(name, request))).await
 }
 
 /// Returns a new random schedule ID.

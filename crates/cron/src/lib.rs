@@ -21,6 +21,7 @@
 //! the machine. [`Ticks::take_over`] handles releases with different data.
 
 mod expression;
+mod local;
 mod rule;
 mod zone;
 
@@ -29,6 +30,7 @@ use std::fmt;
 use jiff::Timestamp;
 
 use self::expression::Expression;
+pub use self::local::{local_time, parse_period};
 use self::rule::Rule;
 use self::zone::{OffsetPeriod, Zone};
 

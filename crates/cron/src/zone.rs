@@ -43,6 +43,10 @@ impl Zone {
         self.name
     }
 
+    pub(crate) const fn rules(&self) -> &TimeZone {
+        &self.zone
+    }
+
     /// Returns the zone's offset from UTC at the Unix time `at`, both in seconds.
     pub(crate) fn offset(&self, at: i64) -> Option<i64> {
         Some(self.zone.to_offset(Timestamp::from_second(at).ok()?).seconds().into())

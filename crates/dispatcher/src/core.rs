@@ -94,9 +94,11 @@ impl Core {
         self.schedules.is_due() || self.has_follow_ups(now)
     }
 
-    /// Returns true if hooks are due or runs can continue, so that another turn should follow immediately.
+    /// Returns true if hooks are due, or runs or backfills can continue, so that another turn should follow immediately.
     pub(crate) fn has_follow_ups(&self, now: Now) -> bool {
-        self.hooks.is_due(&self.engine) || self.runs.is_due(&self.engine, now)
+        self.hooks.is_due(&self.engine)
+            || self.runs.is_due(&self.engine, now)
+            || self.schedules.has_due_backfills()
     }
 
     /// Lets the controllers create tasks, whose size is subtracted from `room`. Call this only within the leader's lease.
@@ -125,6 +127,7 @@ impl Core {
     pub(crate) fn tick_with(&mut self, now: Now, purges: bool) {
         self.schedules.check_wall_clock(&self.engine, now);
         self.schedules.fire_timers(now);
+        self.schedules.retry_backfills();
         self.engine.tick(now);
         self.schedules.scan_schedules(&self.engine, now);
         self.scan_queue(now);
@@ -160,7 +163,12 @@ impl Core {
     /// Returns the changes to append to the log, in this order, and treats them as written.
     pub(crate) fn take_changes(&mut self) -> Vec<Change> {
         self.runs.observe(&mut self.engine.control());
-        let cursors = [self.runs.cursor(), self.notices.cursor(), self.hooks.cursor()];
+        let cursors = [
+            self.schedules.observe(&self.engine),
+            self.runs.cursor(),
+            self.notices.cursor(),
+            self.hooks.cursor(),
+        ];
         self.engine.discard_events(cursors.into_iter().fold(self.feed_cursor, Ord::min));
         self.engine.take_changes()
     }

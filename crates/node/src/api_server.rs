@@ -28,6 +28,7 @@ use proto::api::{
 };
 use proto::archive::{TrendQuery, Trends};
 use proto::audit::{AuditFilter, AuditPage};
+use proto::backfill::{BackfillPlan, BackfillRequest};
 use proto::bulk::{BulkDone, BulkOrder};
 use proto::change::Changes;
 use proto::config::ConfigChange;
@@ -234,6 +235,17 @@ impl Api for ApiServer {
             }
         }
         at_leader!(self, context, via, Schedule, schedule_order(order))
+    }
+
+    async fn backfill(
+        self,
+        context: Context,
+        via: Via,
+        name: ScheduleName,
+        request: BackfillRequest,
+    ) -> Result<BackfillPlan> {
+        self.require_level(&context, via, CallKind::Schedule, (level::FOURTH, level::BACKFILLS_ARE)).await?;
+        at_leader!(self, context, via, Schedule, backfill(name, request))
     }
 
     async fn schedule(self, context: Context, via: Via, name: ScheduleName) -> Result<ScheduleView> {

@@ -153,7 +153,7 @@ impl Notices {
 
 /// Returns the time at which a task of a schedule was due to start, including its delay and jitter, in Unix milliseconds.
 pub(crate) fn due_ms(task: &Task) -> Option<u64> {
-    let origin = task.spec.origin.as_deref().filter(|_| !task.was_retried())?;
+    let origin = task.regular_origin().filter(|_| !task.was_retried())?;
     Some(origin.tick_ms.saturating_add(task.delay_ms().unwrap_or(0)))
 }
 

@@ -93,8 +93,10 @@ impl Notices {
             let mut notice = task_notice(engine, event, task, &scope, "");
             notice.reason = outcome(engine, task);
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
+            // The outcome of a past tick neither begins nor ends a series of failures.
+            let series = scope.series().filter(|_| !task.is_backfill());
             self.raise(engine, &notice, |route| scope.is_in(route));
-            match scope.series() {
+            match series {
                 Some(series) if has_failed && !engine.db().has_entry(Owner::Failing, &series) => {
                     engine.put_entry(Owner::Failing, &series, &());
                 }

@@ -18,6 +18,7 @@ use self::declare::declare_api;
 use self::describe::{Description, TASKS_MAX, detail, on};
 use crate::archive::{TrendQuery, Trends};
 use crate::audit::{AuditFilter, AuditPage};
+use crate::backfill::{BackfillPlan, BackfillRequest};
 use crate::bulk::{BulkDone, BulkOrder};
 use crate::change::Changes;
 use crate::config::ConfigChange;
@@ -104,6 +105,10 @@ declare_api! {
     #[rpc(ScheduleOrder, need = OwnSchedule, audit = describe::schedule_order(order))]
     async fn schedule_order(via: Via, order: ScheduleOrder) -> Result<ScheduleDone, ApiError>;
 
+    /// Starts, previews or cancels the backfill of a schedule. Repeating the call is safe. Requires feature level 4.
+    #[rpc(Backfill, need = OwnSchedule, audit = describe::backfill(name, request), denied = on([name]))]
+    async fn backfill(via: Via, name: ScheduleName, request: BackfillRequest) -> Result<BackfillPlan, ApiError>;
+
     /// Returns the schedule with this name.
     #[rpc(Schedule, need = ReadOwnSchedule, audit = None, denied = on([name]))]
     async fn schedule(via: Via, name: ScheduleName) -> Result<ScheduleView, ApiError>;
@@ -114,7 +119,7 @@ declare_api! {
 
     /// Returns part of the stored output of one attempt, fetched from the node on which the attempt ran. Attempt 0 means the
     /// newest one.
-    #[rpc(Output, need = OwnTask, audit = None, denied = on([id]))]
+    #[rpc(Output, need = ReadOwn, audit = None, denied = on([id]))]
     async fn output(
         via: Via,
         id: String,
@@ -238,6 +243,7 @@ declare_api! {
 
     /// Reports a worker's state, renews its lease and fetches work. Requires feature level 3.
     // `audit::Recorded` also records the sync that starts a session.
+    // A relay needs the right to submit instead, which the guard checks.
     #[rpc(WorkerSync, need = Work, audit = None, denied = describe::worker(request))]
     async fn worker_sync(via: Via, session: Session, request: SyncRequest) -> Result<SyncResponse, ApiError>;
 

@@ -56,6 +56,27 @@ pub fn params(payload: &[u8]) -> Result<BTreeMap<String, String>, String> {
     serde_json::from_slice(payload).map_err(|_| "the parameters must be a JSON object of strings".to_owned())
 }
 
+/// The maximum size of the names and values that [`brief_params`] returns, in bytes.
+pub const BRIEF_PARAMS_BYTES_MAX: usize = 256;
+
+/// Returns the parameters that were specified for a run, abbreviated for lists. The result is empty for any other task.
+pub fn brief_params(spec: &TaskSpec) -> BTreeMap<String, String> {
+    const VALUE_BYTES_MAX: usize = 64;
+    // The overhead of each entry in a response.
+    const ENTRY_BYTES: usize = 6;
+    let all = spec.rules().job.as_ref().and_then(|_| params(&spec.payload).ok()).unwrap_or_default();
+    let mut left = BRIEF_PARAMS_BYTES_MAX;
+    let brief = all.into_iter().map_while(|(name, mut value)| {
+        if value.len() > VALUE_BYTES_MAX {
+            value.truncate(value.floor_char_boundary(VALUE_BYTES_MAX));
+            value.push('…');
+        }
+        left = left.checked_sub(ENTRY_BYTES + name.len() + value.len())?;
+        Some((name, value))
+    });
+    brief.collect()
+}
+
 /// The definition of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
@@ -278,7 +299,7 @@ pub struct JobList {
     pub jobs: Vec<JobView>,
 }
 
-/// A job without its commands and payloads.
+/// A job without its payloads and environment variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct JobView {
@@ -297,6 +318,9 @@ pub struct JobView {
     pub schedules: Vec<ScheduleName>,
     /// The latest runs, newest first, up to 10.
     pub recent: Vec<RunSummary>,
+    /// The command of each step that has one, by the name of the step. Only for operators, and omitted from the list of all jobs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub commands: BTreeMap<String, Vec<String>>,
 }
 
 /// The position of a step in its job.
@@ -343,6 +367,9 @@ pub struct RunSummary {
     /// The time at which the run finished, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_ms: Option<u64>,
+    /// The parameters that were specified, abbreviated. The list of all jobs includes them only for the latest run of each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub params: BTreeMap<String, String>,
 }
 
 /// Selects the tasks that a [`RunView`] lists.

@@ -74,6 +74,9 @@ pub const RUN_OPTIONS_ARE: &str = "the options for cancelling and resuming runs"
 /// Description of [gates](crate::gate), which require [`FOURTH`], as an argument for [`Levels::require`].
 pub const GATES_ARE: &str = "sleeps and signals";
 
+/// Description of [backfills](crate::backfill), which require [`FOURTH`], as an argument for [`Levels::require`].
+pub const BACKFILLS_ARE: &str = "backfills";
+
 /// Name of the archive's features in messages.
 pub const HISTORY_ARE: &str = "history and trends";
 
@@ -90,6 +93,7 @@ pub fn of_task(spec: &TaskSpec) -> Option<(u32, &'static str)> {
     let features = [
         (rules.workflow, FOURTH, "workflows"),
         (rules.on_failure_kind.is_some(), FOURTH, "failure callbacks (on_failure_kind)"),
+        (rules.repeats.is_some(), FOURTH, "runs that repeat the scheduled time of another run"),
         (rules.worker, THIRD, WORKERS_ARE),
         (rules.keys.is_some(), THIRD, QUEUE_KEYS_ARE),
         (rules.job.is_some() || rules.step.is_some(), THIRD, JOBS_ARE),

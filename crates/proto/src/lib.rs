@@ -14,6 +14,7 @@
 pub mod api;
 pub mod archive;
 pub mod audit;
+pub mod backfill;
 pub mod bulk;
 pub mod change;
 pub mod config;

@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiRequest, Via};
+use crate::backfill::BackfillRequest;
 use crate::bulk::{BulkAction, BulkOrder};
 use crate::failures::GroupScope;
-use crate::schedule::ScheduleOrder;
+use crate::schedule::{ScheduleName, ScheduleOrder};
 
 /// The tasks that a caller other than an operator can submit, according to the node that received its request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +42,8 @@ pub enum Action {
     BulkGroup(BulkOrder, GroupScope),
     /// A change to a schedule.
     ScheduleOrder(ScheduleOrder),
+    /// A backfill of a schedule.
+    Backfill(ScheduleName, BackfillRequest),
 }
 
 /// Returns the request as an action, or `None` if the leader does not need to check it.
@@ -59,6 +62,7 @@ pub fn action(request: &ApiRequest) -> Option<Action> {
             Action::BulkGroup(order.clone(), scope.clone())
         }
         ApiRequest::ScheduleOrder { order, .. } => Action::ScheduleOrder(order.clone()),
+        ApiRequest::Backfill { name, request, .. } => Action::Backfill(name.clone(), request.clone()),
         _ => return None,
     })
 }
@@ -75,5 +79,6 @@ pub fn request(via: Via, action: Action) -> ApiRequest {
         Action::BulkIgnoringDependencies(order) => ApiRequest::BulkIgnoringDependencies { via, order },
         Action::BulkGroup(order, scope) => ApiRequest::BulkGroup { via, order, scope },
         Action::ScheduleOrder(order) => ApiRequest::ScheduleOrder { via, order },
+        Action::Backfill(name, request) => ApiRequest::Backfill { via, name, request },
     }
 }

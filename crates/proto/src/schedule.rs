@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::backfill::Backfill;
 use crate::ids::label_id;
 use crate::task::{InvalidSpec, Rules, TaskSpec, TaskState};
 use crate::{NodeId, ScheduleId, TaskId};
@@ -152,6 +153,9 @@ pub struct Origin {
     /// Whether the run was triggered manually rather than by the cron expression.
     #[serde(default)]
     pub triggered: bool,
+    /// Whether the run makes up or repeats a past tick: it belongs to a backfill, or repeats another run. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backfill: bool,
 }
 
 /// The result of a tick (one scheduled time of a schedule).
@@ -236,6 +240,9 @@ pub struct ScheduleView {
     /// A summary of the most recently finished runs, oldest first, up to [`RECENT_MAX`]. Included in schedule lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent: Vec<RecentRun>,
+    /// The current or latest backfill. Its runs do not count in the other fields. Omitted from schedule lists once it has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<Box<Backfill>>,
 }
 
 /// The maximum number of [recent runs](ScheduleView::recent) of a schedule.

@@ -116,6 +116,7 @@ impl TaskSpec {
             workflow: false,
             keys: None,
             job: None,
+            repeats: None,
             fan_out: None,
             step: None,
             jitter_ms: None,
@@ -441,6 +442,9 @@ pub struct TaskView {
     /// The time at which a run started or was last resumed, in Unix milliseconds. A run has no attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_started_ms: Option<u64>,
+    /// The parameters that were specified for a run, abbreviated to about 256 bytes. Set only where the payload is omitted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub params: BTreeMap<String, String>,
     /// The author, reason and time of the acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Box<Said>>,

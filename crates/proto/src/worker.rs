@@ -94,6 +94,26 @@ pub struct SyncRequest {
     /// The errors in the application's setup, such as rejected schedules. The cluster's status reports them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
+    /// The state of an outbox relay. A session with this field runs no tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<Box<RelayReport>>,
+}
+
+/// The state of a relay, which submits the rows of an outbox as tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RelayReport {
+    /// A name of the outbox for display, up to 128 bytes and without credentials.
+    pub outbox: String,
+    /// The time for which the oldest due, unsent row has waited, in milliseconds. Zero if there is none.
+    #[serde(default)]
+    pub lag_ms: u64,
+    /// The number of rows that are retained with an error.
+    #[serde(default)]
+    pub invalid: u64,
+    /// Up to 256 kinds whose backlog the response should contain.
+    #[serde(default)]
+    pub kinds: Vec<String>,
 }
 
 /// The progress and the checkpoint of a running attempt.
@@ -217,6 +237,10 @@ pub struct SyncResponse {
     pub cancel: Vec<AttemptId>,
     /// The ends that are stored and need not be repeated.
     pub acknowledged: Vec<AttemptId>,
+    /// The number of unfinished worker tasks of each kind that a relay has named and may submit. Set only for relays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub backlog: Option<BTreeMap<String, u64>>,
 }
 
 /// An attempt that a worker has to start.
@@ -347,6 +371,25 @@ pub struct WorkerList {
     /// The age of the oldest retained result, in milliseconds. Not set if there is none.
     #[serde(default)]
     pub oldest_result_ms: Option<u64>,
+    /// The outbox relays, sorted by name. At most 2,000 are listed. They do not count as workers.
+    #[serde(default)]
+    pub relays: Vec<RelayView>,
+}
+
+/// The session of an outbox relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RelayView {
+    /// The relay's name, with a suffix that identifies the session.
+    pub worker: NodeId,
+    /// The name of the outbox.
+    pub outbox: String,
+    /// The time for which the oldest due, unsent row had waited at the last contact, in milliseconds.
+    pub lag_ms: u64,
+    /// The number of rows that are retained with an error.
+    pub invalid: u64,
+    /// The time since the last contact, in milliseconds.
+    pub last_seen_ms: u64,
 }
 
 /// A worker session.
@@ -436,12 +479,25 @@ impl SyncRequest {
             ("reports", self.reports.len(), ENTRIES_MAX),
             ("ends", self.ends.len(), ENTRIES_MAX),
             ("bytes of results", results, SYNC_RESULTS_BYTES_MAX),
+            ("kinds of a relay", self.relay.as_ref().map_or(0, |relay| relay.kinds.len()), 256),
+            (
+                "bytes in the name of the outbox",
+                self.relay.as_ref().map_or(0, |relay| relay.outbox.len()),
+                128,
+            ),
             ("bytes in the name", self.name.len(), 256),
             ("bytes in a label key", label_bytes(|(key, _)| key.len()).unwrap_or(0), 64),
             ("bytes in a label value", label_bytes(|(_, value)| value.len()).unwrap_or(0), 256),
         ];
         if let Some((what, count, max)) = limits.into_iter().find(|(_, count, max)| count > max) {
             return Err(format!("too many {what} ({count}, maximum {max})"));
+        }
+        let has_attempts = !(self.holding.is_empty() && self.reports.is_empty() && self.ends.is_empty());
+        if self.relay.is_some() && (has_attempts || self.slots > 0 || !self.kinds.is_empty()) {
+            return Err(
+                "a relay cannot have kinds, slots or attempts: use a separate session for the worker"
+                    .to_owned(),
+            );
         }
         self.kinds.iter().try_for_each(|kind| crate::operate::check_kind(kind))
     }

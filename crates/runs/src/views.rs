@@ -151,8 +151,17 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
         timeout_ms: job.timeout_ms,
         schedules: schedules.remove(name).unwrap_or_default(),
         recent: engine.db().job_results(name),
+        commands: if only.is_some() { commands(job) } else { BTreeMap::new() },
     });
     Ok(JobList { jobs: jobs.collect() })
+}
+
+/// Returns the command of each step that has one.
+fn commands(job: &proto::job::Job) -> BTreeMap<String, Vec<String>> {
+    let steps = job.steps.iter().filter(|step| step.task.kind == "exec");
+    let argv =
+        |payload: &[u8]| serde_json::from_slice::<proto::task::ExecPayload>(payload).ok().map(|it| it.argv);
+    steps.filter_map(|step| Some((step.name.clone(), argv(&step.task.payload)?))).collect()
 }
 
 /// Returns a finished run with as many of its steps' tasks as the archive stores.

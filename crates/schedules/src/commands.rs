@@ -191,7 +191,10 @@ impl Schedules {
         }
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let is_early = |origin: &Origin| {
-            !origin.triggered && origin.schedule == *schedule.name() && origin.tick_ms > now.wall_ms
+            !origin.triggered
+                && !origin.backfill
+                && origin.schedule == *schedule.name()
+                && origin.tick_ms > now.wall_ms
         };
         let early = engine.db().iter().filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
         for id in early.map(|task| task.id()).collect::<Vec<_>>() {

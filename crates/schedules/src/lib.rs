@@ -18,9 +18,11 @@
 //! schedule takes it back where a leader's clock was ahead; the tasks of that time keep their IDs, and none of their ticks runs
 //! again.
 
+mod backfills;
 mod boots;
 mod commands;
 mod configure;
+mod range;
 mod stall_report;
 mod stalls;
 #[cfg(test)]
@@ -35,10 +37,12 @@ use clock::Instant;
 use cron::Ticks;
 use task_engine::Now;
 
+use self::backfills::Backfills;
 use self::stalls::Stalls;
 
 pub use self::commands::{check_schedule_task, schedule_bytes};
 pub use self::configure::is_same;
+pub use self::range::TickRange;
 pub use self::stalls::{GRACE, SCAN_PAUSE, StallCause};
 
 /// The in-memory state of schedules besides their records: parsed cron expressions, timers and problems.
@@ -53,6 +57,7 @@ pub struct Schedules {
     /// The next time at which each schedule is due.
     timers: BTreeSet<(Instant, u128)>,
     stalls: Box<Stalls>,
+    backfills: Box<Backfills>,
     /// Wall-clock time and monotonic time when the timers were last set. If they drift apart, the wall clock has been changed.
     wall: Now,
 }

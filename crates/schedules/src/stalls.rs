@@ -271,6 +271,7 @@ fn last_start_ms(engine: &Engine, name: &ScheduleName) -> u64 {
     let key = lock_key(name);
     let open = engine.waiting().holders(&key).filter_map(|attempt| engine.db().get(attempt.task));
     let runs = open
+        .filter(|run| !run.is_backfill())
         .chain(engine.db().unfinished_runs(name).take(RUNS_MAX))
         .chain(engine.db().last_runs(name).take(RUNS_MAX));
     runs.filter(|run| !run.has_not_run()).map(assigned_ms).max().unwrap_or(0)

@@ -67,6 +67,7 @@ impl Schedules {
     /// Creates the tasks of all schedules that are due. Call this only while this node is certainly the leader. `room` is the
     /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
     pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        self.advance_backfills(engine, now, room);
         let mut budget = Budget::default();
         let mut again = Vec::new();
         while !budget.is_spent()
@@ -286,7 +287,8 @@ fn unfinished_chain(engine: &Engine, id: TaskId) -> Vec<TaskId> {
 pub(crate) fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> TaskSpec {
     let mut spec = schedule.spec.task.clone();
     spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));
-    spec.origin = Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered }));
+    spec.origin =
+        Some(Box::new(Origin { schedule: schedule.name().clone(), tick_ms, triggered, backfill: false }));
     spec
 }
 

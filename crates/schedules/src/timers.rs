@@ -6,6 +6,7 @@ use clock::Instant;
 use cron::Ticks;
 use task_engine::{Control, Engine, Now, lock_key};
 
+use crate::backfills::Backfills;
 use crate::{Loaded, Schedules};
 
 /// Difference between wall clock and monotonic clock from which all timers of schedules are set again, in milliseconds.
@@ -14,7 +15,8 @@ const WALL_DRIFT_MS: u64 = 200;
 impl Schedules {
     /// Loads the schedules from the log. Each task is a step of `progress`.
     pub fn recover(engine: &mut Control<'_>, now: Now, progress: &lifecycle::Progress) -> Self {
-        let mut schedules = Self { wall: now, ..Self::default() };
+        let mut schedules =
+            Self { wall: now, backfills: Box::new(Backfills::recover(engine)), ..Self::default() };
         for key in engine.db().schedule_keys() {
             schedules.load_schedule(engine, now, key);
         }
@@ -47,7 +49,7 @@ impl Schedules {
 
     /// Returns true if [`advance`](Self::advance) has work.
     pub fn is_due(&self) -> bool {
-        !self.due.is_empty()
+        !self.due.is_empty() || self.has_due_backfills()
     }
 
     /// Parses the cron expression of a schedule and sets its timer.

@@ -33,6 +33,7 @@ impl Schedules {
         let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
         let mut view = self.view_of(engine, now, schedule);
         view.spec.task.payload.clone_from(&schedule.spec.task.payload);
+        view.backfill = self.backfill_view(schedule).map(Box::new);
         view.runs = engine.db().schedule_results(name).take(RUNS_SHOWN).map(|(run, _)| run).collect();
         if let Some(loaded) = self.loaded.get(&schedule.key()) {
             while let Some(next) = view.next_ms.last().and_then(|last| loaded.ticks.next_after(*last))
@@ -49,13 +50,15 @@ impl Schedules {
     pub fn schedule_page(&self, engine: &Engine, now: Now, after: Option<&ScheduleName>) -> SchedulePage {
         // Names of the fields, numbers and recent runs, excluding the texts.
         const VIEW: u64 = 800 + 60 * RECENT_MAX as u64;
+        const BACKFILL: u64 = 1_000;
         let mut left = FRAME_BYTES_MAX as u64 / 2;
         let mut schedules = Vec::new();
         for schedule in engine.db().schedules_after(after) {
             let view = self.view_of(engine, now, schedule);
             let trouble = view.trouble.as_ref().map_or(0, String::len) as u64;
-            let bytes =
-                VIEW + trouble + schedule_bytes(&schedule.spec) - schedule.spec.task.payload.len() as u64;
+            let backfill = if view.backfill.is_some() { BACKFILL } else { 0 };
+            let bytes = VIEW + trouble + backfill + schedule_bytes(&schedule.spec)
+                - schedule.spec.task.payload.len() as u64;
             let Some(rest) = left.checked_sub(bytes) else { break };
             left = rest;
             schedules.push(view);
@@ -96,6 +99,7 @@ impl Schedules {
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),
             recent: recent_runs(engine, name),
+            backfill: self.backfill_view(schedule).filter(|it| it.finished_ms.is_none()).map(Box::new),
         }
     }
 

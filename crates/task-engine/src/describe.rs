@@ -104,7 +104,7 @@ pub fn by_clause(said: &Said) -> String {
 pub fn label(task: &Task) -> String {
     let spec = &task.spec;
     // A schedule names its tasks after itself and their time, which is shown next to the sentence anyway.
-    if let Some(schedule) = spec.origin.as_ref().map(|origin| origin.schedule.as_str())
+    if let Some(schedule) = task.regular_origin().map(|origin| origin.schedule.as_str())
         && spec
             .name
             .as_deref()

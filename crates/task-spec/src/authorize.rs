@@ -6,9 +6,10 @@
 //! A denial is a [forbidden](ApiError::is_forbidden) error that explains the missing right.
 
 use proto::api::{ApiError, ApiErrorKind};
+use proto::backfill::BackfillRequest;
 use proto::job::{self, JobName};
 use proto::permit::Permit;
-use proto::schedule::ScheduleOrder;
+use proto::schedule::{ScheduleName, ScheduleOrder};
 use proto::task::{ExecPayload, Rules, TaskSpec};
 
 use crate::EXEC;
@@ -90,6 +91,20 @@ pub fn schedule_order(permit: &Permit, order: &ScheduleOrder, stored: &TaskSpec)
     }
 }
 
+/// Checks that the caller can start or cancel a backfill of an existing schedule whose task is `stored`.
+pub fn backfill(
+    permit: &Permit,
+    name: &ScheduleName,
+    request: &BackfillRequest,
+    stored: &TaskSpec,
+) -> Result<(), ApiError> {
+    match request {
+        _ if !owns(permit, stored) => deny(permit, &format!("does not own schedule {name}")),
+        BackfillRequest::Start(_) => schedule(permit, stored),
+        BackfillRequest::Cancel => Ok(()),
+    }
+}
+
 /// Checks that the caller can start the job. The submitter role does not suffice, because a job can run as any user.
 pub fn job(permit: &Permit, job: &JobName) -> Result<(), ApiError> {
     if covers(&permit.run, job.as_str()) {
@@ -167,7 +182,11 @@ fn is_plain_run(spec: &TaskSpec, job: &JobName) -> bool {
         idempotency_key: spec.idempotency_key.clone(),
         origin: spec.origin.clone(),
         owner: spec.owner.clone(),
-        rules: Some(Box::new(Rules { job: Some(job.clone()), ..Rules::default() })),
+        rules: Some(Box::new(Rules {
+            job: Some(job.clone()),
+            repeats: spec.rules().repeats,
+            ..Rules::default()
+        })),
         ..TaskSpec::new(job::KIND, spec.payload.clone())
     };
     *spec == plain

@@ -38,14 +38,14 @@ pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_
 pub use self::fingerprint::Fingerprint;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{has_own_hook, hook_key, hook_of};
-pub use self::keys::{boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
+pub use self::keys::{backfill_task, boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};
 pub(crate) use self::keys::{configured_key, key_key, pause_key, quota_key};
 pub use self::meta::{Meta, Revocation};
 pub(crate) use self::page::Page;
 pub use self::page::{record_bytes, rules_bytes};
 pub use self::returned::Returned;
 pub use self::run::RunRecord;
-pub use self::schedule::{Schedule, ScheduleProgress};
+pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Task, Transition};
 
@@ -285,6 +285,7 @@ mod tests {
     #[test]
     fn a_schedule_is_no_task_to_a_release_that_knows_of_tasks_alone() {
         let schedule = Schedule {
+            backfill: None,
             name: "nightly".parse().expect("valid"),
             id: ScheduleId::from_u128(7),
             revision: 3,

@@ -56,7 +56,7 @@ impl Tally {
         } else {
             self.ended.insert(task.spec.kind.clone(), BTreeMap::from([(task.state(), 1)]));
         }
-        if let Some(origin) = task.spec.origin.as_deref().filter(|origin| !origin.triggered) {
+        if let Some(origin) = task.regular_origin().filter(|origin| !origin.triggered) {
             let ticks = self.ticks.entry(origin.schedule.clone()).or_default();
             if task.state() == TaskState::Succeeded {
                 ticks.succeeded += 1;
@@ -104,7 +104,8 @@ mod tests {
         db.insert(task(1, Cancelled, Some(1)));
         for (id, triggered, state) in [(2, false, Succeeded), (3, false, Failed), (4, true, Failed)] {
             let mut run = task(id, Queued, None);
-            run.spec.origin = Some(Box::new(Origin { schedule: name.clone(), tick_ms: 1, triggered }));
+            run.spec.origin =
+                Some(Box::new(Origin { schedule: name.clone(), tick_ms: 1, triggered, backfill: false }));
             db.insert(run);
             db.change(TaskId::from_u128(id), |run| run.finish(state, 2));
             db.change(TaskId::from_u128(id), |_| ());

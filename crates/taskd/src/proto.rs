@@ -85,6 +85,7 @@ pub mod progress {
 
 /// Schedules: tasks that repeat according to a cron expression.
 pub mod schedule {
+    pub use ::proto::backfill::Backfill;
     pub use ::proto::schedule::{
         InvalidSchedule, Misfire, Origin, Overlap, RECENT_MAX, RecentRun, Run, SCHEDULES_MAX, ScheduleDone,
         ScheduleName, ScheduleOrder, ScheduleSpec, ScheduleView, SchedulesAhead, Tick, TickCounts, TickEnd,

@@ -88,7 +88,13 @@ impl Timeline {
     pub fn of(task: &TaskView) -> Self {
         let mut events = Vec::new();
         let mut add = |place: Place, event: Event| events.push((place, event));
-        let origin = task.spec.origin.as_deref().map(|origin| format!("by schedule {}", origin.schedule));
+        let origin = task.spec.origin.as_deref().map(|origin| {
+            format!(
+                "{} schedule {}",
+                if origin.backfill { "as a backfill of" } else { "by" },
+                origin.schedule
+            )
+        });
         let step =
             task.spec.rules().step.as_deref().map(|of| format!("as step {} of run {}", of.step, of.run));
         let origin = step.or(origin);

@@ -344,6 +344,7 @@ pub(super) fn read(line: &str) -> serde_json::Result<FinishedTask> {
         result: row.result,
         error: row.error,
         run_started_ms: row.run_started_ms,
+        params: Default::default(),
         acknowledged: row.acknowledged,
         archived: true,
     };

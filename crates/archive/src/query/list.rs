@@ -93,6 +93,7 @@ impl Queries {
 
 /// Removes the parts of a task that lists omit.
 pub(super) fn without_payload(mut task: TaskView) -> TaskView {
+    task.params = proto::job::brief_params(&task.spec);
     (task.spec.payload, task.steps) = Default::default();
     (task.result, task.error, task.checkpoint) = (None, None, None);
     task

@@ -33,14 +33,15 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   resume              {\"run\", \"cleanups\": [NAME…], \"outdated\": bool,
                        \"steps\": [{\"name\", \"action\", \"changed\": bool}…]}
   JOB      {\"name\", \"description\", \"params\": [PARAM…], \"steps\": [OUTLINE…],
-            \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…]}
+            \"timeout_ms\", \"schedules\": [NAME…], \"recent\": [SUMMARY…],
+            \"commands\": {STEP: [ARGUMENT…]}, for operators}
   PARAM    {\"name\", \"description\", \"type\", \"default\", \"choices\", \"pattern\",
             \"min\", \"max\", \"allow_dash\"}
   OUTLINE  {\"name\", \"kind\", \"after\": [{\"step\", \"on\", \"or_skipped\"}…],
             \"for_each\": bool, \"all_nodes\": bool, \"undoes\", \"conditional\",
             \"allow_failure\"}
   SUMMARY  {\"id\", \"state\", \"owner\", \"submitted_ms\", \"started_ms\",
-            \"finished_ms\"}
+            \"finished_ms\", \"params\": abbreviated}
   RUN      {\"task\": see taskd task --help, \"params\", \"round\": number of
             retries, \"steps\": [STEP…]}
   STEP     {\"step\": OUTLINE, \"state\", \"total\", \"running\", \"succeeded\",
@@ -63,6 +64,7 @@ Examples:
   taskd job run backup --param volume=v2
   taskd job run backup --param volume=v2 --wait
   taskd job run deploy --param version=1.4 --idempotency-key deploy-1.4
+  taskd job run report --again 3f2a
 
 With --wait, the command reports progress and a summary on stderr. It exits with
 0 if the run succeeds, with the exit code of the first command that failed, or
@@ -127,6 +129,9 @@ pub(crate) struct RunArgs {
     /// Value of a parameter (repeatable)
     #[arg(long = "param", value_name = "KEY=VALUE", value_parser = parse_pair)]
     pub(crate) params: Vec<(String, String)>,
+    /// Repeat this run of the job, with its scheduled time (TASKD_TICK) and, unless --param replaces them, its parameters
+    #[arg(long, value_name = "RUN")]
+    pub(crate) again: Option<String>,
     /// Wait for the run to finish, and report the progress of its steps
     #[arg(long)]
     pub(crate) wait: bool,

@@ -19,6 +19,8 @@ With -o json (stable: fields may be added, but are never renamed or removed):
   add, pause, resume, remove
             {\"changed\": bool, \"schedule\": SCHEDULE}
   trigger   {\"task\": ID, \"schedule\": SCHEDULE}
+  backfill  {\"changed\": bool, \"backfill\": BACKFILL, \"zone\",
+             \"ticks_ms\": [times that a dry run lists]}
   SCHEDULE  {\"name\", \"id\", \"revision\", \"spec\": SPEC, \"paused\": bool,
              \"created_ms\", \"last\": {\"at_ms\", \"end\": END} or null,
              \"last_state\": state of the last scheduled run's task, or null,
@@ -27,7 +29,11 @@ With -o json (stable: fields may be added, but are never renamed or removed):
              \"next_ms\": [times of the next runs; only one in a list],
              \"counts\": {\"tasks\", \"overlapped\", \"missed\"},
              \"trouble\": SENTENCE or null,
-             \"zone_data\": IANA time zone database version, such as \"2026f\"}
+             \"zone_data\": IANA time zone database version, such as \"2026f\",
+             \"backfill\": BACKFILL, if there is one}
+  BACKFILL  {\"first_ms\", \"last_ms\", \"parallel\", \"total\", \"active\",
+             \"succeeded\", \"failed\", \"failed_ms\", \"cancelled\": bool,
+             \"started_ms\", \"finished_ms\", \"problem\"}
   SPEC      {\"cron\", \"zone\", \"misfire\": \"skip\"|\"once\"|\"all\",
              \"misfire_grace_ms\", \"overlap\": \"allow\"|\"forbid\"|\"replace\",
              \"task\": same as a task's \"spec\"; see taskd task --help}
@@ -95,6 +101,43 @@ was ahead. Runs that started too early are not repeated.")]
 A triggered run does not delay scheduled runs and is ignored by --overlap. If
 runs must never overlap, add a --lock to the schedule.")]
     Trigger(Name),
+    /// Run a schedule for a past range of its scheduled times, oldest first
+    #[command(after_help = "\
+Examples:
+  taskd schedule backfill nightly --from 2026-12-01 --to 2026-12-07 --dry-run
+  taskd schedule backfill nightly --from 2026-12-01 --to 2026-12-07 --parallel 3
+  taskd schedule backfill hourly --from '2026-12-01 06:00' --to '2026-12-01 09:00'
+  taskd schedule backfill nightly --cancel
+
+Both ends are included, and a date includes its whole day. A time without an
+offset is in the schedule's time zone. The range can contain up to 10,000
+scheduled times, and each run receives its own in TASKD_TICK.
+
+The backfill continues after the command exits, and after a run fails. To see its
+progress, use `taskd schedule show`. A schedule has one backfill at a time.")]
+    Backfill(BackfillArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackfillArgs {
+    /// Name of the schedule
+    #[arg(value_name = "NAME")]
+    pub(crate) name: ScheduleName,
+    /// Start of the range, such as 2026-12-01 or '2026-12-01 06:00'
+    #[arg(long, value_name = "TIME", required_unless_present = "cancel")]
+    pub(crate) from: Option<String>,
+    /// End of the range, inclusive
+    #[arg(long, value_name = "TIME", required_unless_present = "cancel")]
+    pub(crate) to: Option<String>,
+    /// Number of concurrent runs, up to 64; always 1 unless the schedule allows overlaps
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(crate) parallel: u32,
+    /// List the scheduled times without running them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Cancel the current backfill and its unfinished runs
+    #[arg(long, conflicts_with_all = ["from", "to", "parallel", "dry_run"])]
+    pub(crate) cancel: bool,
 }
 
 #[derive(Debug, Args)]

@@ -26,7 +26,7 @@ Examples:
 The token is shown only once and is not stored. On every node, add the printed
 entry to access.toml, assign the token a role (submitter = [\"token:ci\"]), and
 reload the file with `systemctl reload taskd-node` or SIGHUP. A token with
---work, --submit or --run needs no role, and cannot submit commands without one.")]
+a grant such as --run needs no role, and cannot submit commands without one.")]
     New(NewTokenArgs),
 }
 
@@ -50,6 +50,9 @@ pub(crate) struct NewTokenArgs {
     /// Allow the token to view and approve the runs of these jobs, such as 'release'; can be repeated
     #[arg(long, value_name = "JOB")]
     pub(crate) approve: Vec<String>,
+    /// Allow the token to read all runs of these jobs and their logs, including scheduled runs; can be repeated
+    #[arg(long, value_name = "JOB")]
+    pub(crate) view: Vec<String>,
 }
 
 /// Checks the name of a token, which is a bare key of a TOML file.

@@ -257,6 +257,7 @@ Examples:
   taskd config diff vips.toml
   taskd config apply vips.toml
   taskd config apply vips.toml --expect 7
+  taskd config apply cluster.d/
   taskd config history --show 6 > old.toml && taskd config apply old.toml
 
 The command fails without making changes if another file is applied concurrently,
@@ -281,7 +282,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// Configuration file
+    /// Configuration file, or a directory of .toml files
     #[arg(value_name = "FILE", value_parser = path())]
     pub(crate) file: PathBuf,
 }
@@ -300,7 +301,7 @@ pub(crate) struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
-    /// Configuration file
+    /// Configuration file, or a directory of .toml files
     #[arg(value_name = "FILE", value_parser = path())]
     pub(crate) file: PathBuf,
     /// Apply only if this is the current revision. Use 0 to require that no configuration exists, or `any` to replace any

@@ -43,6 +43,16 @@ pub(super) fn job(job: &JobView) -> String {
     }
     let steps: Vec<_> = job.steps.iter().map(step).collect();
     parts.push(table(&["STEP", "KIND", "RUNS", "AFTER"], &steps));
+    let commands = job.steps.iter().filter_map(|step| {
+        let argv = job.commands.get(&step.name)?;
+        let words = argv.iter().map(|word| {
+            if word.is_empty() || word.contains(' ') { format!("{word:?}") } else { word.clone() }
+        });
+        Some((Tone::Plain, vec![step.name.clone(), words.collect::<Vec<_>>().join(" ")]))
+    });
+    if !job.commands.is_empty() {
+        parts.push(table(&["STEP", "COMMAND"], &commands.collect::<Vec<_>>()));
+    }
     parts.push(runs(job.recent.iter().map(|run| (&job.name, run)), false));
     parts.join("\n\n")
 }
@@ -82,6 +92,7 @@ pub(super) fn runs<'a>(
             },
             elapsed(run.started_ms, run.finished_ms),
             run.owner.clone().unwrap_or_else(none),
+            run.params.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" "),
         ];
         (Tone::of(run.state), cells)
     };
@@ -89,7 +100,18 @@ pub(super) fn runs<'a>(
     if rows.is_empty() {
         return "no runs found".to_owned();
     }
-    table(&["RUN", "JOB", "STATE", if is_history { "FINISHED" } else { "AGE" }, "DURATION", "OWNER"], &rows)
+    table(
+        &[
+            "RUN",
+            "JOB",
+            "STATE",
+            if is_history { "FINISHED" } else { "AGE" },
+            "DURATION",
+            "OWNER",
+            "PARAMETERS",
+        ],
+        &rows,
+    )
 }
 
 fn param(param: &Param) -> Row {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use notices::Notices;
 use proto::api::ApiError;
+use proto::backfill::{BackfillPlan, BackfillRequest};
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{Resume, ResumePlan, RunQuery, RunView};
 use proto::notify::{DeliveryError, TargetState};
@@ -73,6 +74,22 @@ impl Core {
         room: &mut u64,
     ) -> Result<ScheduleDone, ApiError> {
         self.schedules.execute(&mut self.engine.control(), now, order, room)
+    }
+
+    /// Starts, previews or cancels a backfill if `permit` covers the schedule.
+    pub(crate) fn backfill(
+        &mut self,
+        now: Now,
+        permit: Option<&Permit>,
+        name: &ScheduleName,
+        request: &BackfillRequest,
+        range: schedules::TickRange,
+        room: &mut u64,
+    ) -> Result<BackfillPlan, ApiError> {
+        if let Some((permit, stored)) = permit.zip(self.db().schedule(name)) {
+            authorize::backfill(permit, name, request, &stored.spec.task)?;
+        }
+        self.schedules.backfill(&mut self.engine.control(), now, name, request, range, room)
     }
 
     pub(crate) fn schedule_view(&self, now: Now, name: &ScheduleName) -> Result<ScheduleView, ApiError> {

@@ -233,8 +233,11 @@ impl Core {
     /// schedule created the task.
     fn origin_clause(&self, task: &Task) -> String {
         let Some(origin) = task.spec.origin.as_deref() else { return String::new() };
-        let Origin { schedule: name, tick_ms, triggered } = origin;
+        let Origin { schedule: name, tick_ms, triggered, backfill } = origin;
         let tick = cron::rfc3339(*tick_ms);
+        if *backfill {
+            return format!("; backfill of schedule {name} for {tick}");
+        }
         if *triggered {
             return format!("; schedule {name} was triggered at {tick}");
         }

@@ -6,7 +6,7 @@ use attempts::{Open, Sent, Worker, millis};
 use placement::Runner;
 use proto::NodeId;
 use proto::task::TaskState;
-use proto::worker::{KindView, WorkerList, WorkerState, WorkerView};
+use proto::worker::{KindView, RelayView, WorkerList, WorkerState, WorkerView};
 use task_engine::{Now, Reason};
 use task_store::Task;
 
@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 2_000;
 const KINDS_SHOWN: usize = 16;
 
 impl Core {
-    /// Returns the backlog of each kind and the number of workers. `with_workers` adds the workers themselves.
+    /// Returns the backlog of each kind, the relays and the number of workers. `with_workers` adds the workers themselves.
     pub(crate) fn workers(&self, now: Now, with_workers: bool) -> WorkerList {
         let mut list = WorkerList::default();
         let mut kinds: BTreeMap<&str, KindView> = BTreeMap::new();
@@ -30,6 +30,16 @@ impl Core {
         for (name, worker) in self.engine.sessions().iter() {
             let Some(runner) = self.engine.fleet().get(name) else { continue };
             if worker.is_leaving && runner.used == 0 {
+                continue;
+            }
+            if let Some(relay) = &worker.relay {
+                list.relays.extend((list.relays.len() < LISTED_MAX).then(|| RelayView {
+                    worker: name.clone(),
+                    outbox: relay.outbox.clone(),
+                    lag_ms: relay.lag_ms,
+                    invalid: relay.invalid,
+                    last_seen_ms: millis(now.at.since(worker.seen)),
+                }));
                 continue;
             }
             list.total += 1;

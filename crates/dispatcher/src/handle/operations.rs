@@ -2,9 +2,11 @@
 
 use proto::NodeId;
 use proto::api::ApiError;
+use proto::backfill::{BackfillPlan, BackfillRequest, NewBackfill};
 use proto::config::Workload;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, SchedulePage, ScheduleView};
+use schedules::TickRange;
 
 use super::{Handle, kib, spec_bytes};
 use crate::core::{Configuration, Examined, Step};
@@ -32,6 +34,35 @@ impl Handle {
             drop(reservation);
         })
         .await
+    }
+
+    /// Starts, previews or cancels the backfill of a schedule. Returns once the change is stored durably.
+    ///
+    /// # Errors
+    /// The request is invalid, or this node is not the leader. After [`ApiErrorKind::Unknown`], it can safely be sent again.
+    pub async fn backfill(
+        &self,
+        name: ScheduleName,
+        request: BackfillRequest,
+    ) -> Result<BackfillPlan, ApiError> {
+        let range = match &request {
+            BackfillRequest::Start(new) => self.tick_range(name.clone(), new.clone()).await?,
+            BackfillRequest::Cancel => TickRange::default(),
+        };
+        let permit = self.permit.clone();
+        self.change(move |driver, now| {
+            driver.with_room(|core, room| core.backfill(now, permit.as_deref(), &name, &request, range, room))
+        })
+        .await
+    }
+
+    /// Lists the ticks of a new backfill on a blocking thread.
+    async fn tick_range(&self, name: ScheduleName, new: NewBackfill) -> Result<TickRange, ApiError> {
+        let found =
+            self.query(move |driver, now| Ok((driver.core.schedule_view(now, &name)?.spec, now.wall_ms)));
+        let (spec, now_ms) = found.await?;
+        let listed = tokio::task::spawn_blocking(move || TickRange::list(spec.cron, spec.zone, &new, now_ms));
+        listed.await.map_err(|_| crate::event::not_leading(&self.node))?
     }
 
     /// Returns one schedule.

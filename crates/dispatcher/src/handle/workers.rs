@@ -32,6 +32,11 @@ impl Handle {
         request.check().map_err(invalid)?;
         request.kinds.sort_unstable();
         request.kinds.dedup();
+        if let Some(relay) = &mut request.relay {
+            // The name reaches terminals and metrics. The kinds come from rows, so an invalid one must not fail the request.
+            relay.outbox.retain(|c| !text::is_hidden(c));
+            relay.kinds.retain(|kind| proto::operate::check_kind(kind).is_ok());
+        }
         let id = WorkerId::new(&session, &request.name)
             .ok_or_else(|| invalid("invalid worker name".to_owned()))?;
         let sync = Box::new(WorkerSync {

@@ -404,8 +404,12 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
         assert!(said.contains(expected), "{said}");
     }
     let mut forged = task(1, "noop");
-    forged.spec.origin =
-        Some(Box::new(proto::schedule::Origin { schedule: name(), tick_ms: 1, triggered: false }));
+    forged.spec.origin = Some(Box::new(proto::schedule::Origin {
+        schedule: name(),
+        tick_ms: 1,
+        triggered: false,
+        backfill: false,
+    }));
     match term.handle.submit(vec![forged]).await.expect("answered").pop() {
         Some(Submitted::Refused(error)) => assert!(error.message.contains("origin"), "{error}"),
         other => panic!("{other:?}"),

@@ -29,7 +29,7 @@ impl ApiServer {
         mut action: Box<Action>,
     ) -> Response {
         self.permit = Some(Arc::new(permit.clone()));
-        let is_schedule = matches!(*action, Action::ScheduleOrder(_));
+        let is_schedule = matches!(*action, Action::ScheduleOrder(_) | Action::Backfill(..));
         self.leader(&context, via, if is_schedule { CallKind::Schedule } else { CallKind::Write }).await?;
         if via == Via::Client && self.leader_supports(level::FOURTH, "check permits").is_err() {
             Box::pin(self.check_for_old_leader(context, &permit, &mut action)).await?;
@@ -65,6 +65,9 @@ impl ApiServer {
             Action::ScheduleOrder(order) => {
                 ApiResponse::ScheduleOrder(Ok(self.schedule_order(context, via, order).await?))
             }
+            Action::Backfill(name, request) => {
+                ApiResponse::Backfill(Ok(self.backfill(context, via, name, request).await?))
+            }
         }))
     }
 
@@ -85,9 +88,10 @@ impl ApiServer {
                 ApiErrorKind::Conflict,
                 "the leader cannot group failures; upgrade it first",
             )),
-            Action::Retry(_) | Action::RetryIgnoringDependencies(_, false) | Action::ScheduleOrder(_) => {
-                Ok(())
-            }
+            Action::Retry(_)
+            | Action::RetryIgnoringDependencies(_, false)
+            | Action::ScheduleOrder(_)
+            | Action::Backfill(..) => Ok(()),
         }
     }
 

@@ -1,11 +1,12 @@
-//! Checks the syncs and queries of callers that act under a `work`, `submit` or `run` grant instead of a role.
+//! Checks the syncs and queries of callers that act under a grant instead of a role.
 
-use access::Patterns;
+use access::{Patterns, Role};
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::archive::{Grouping, TrendQuery};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
 use proto::task::TaskSpec;
+use proto::worker::RelayReport;
 
 use super::rights::Rights;
 
@@ -24,6 +25,19 @@ pub(super) fn check_work(granted: &Patterns, who: &str, kinds: &[String]) -> Res
         ))),
         None => Ok(()),
     }
+}
+
+/// Checks that the caller `who` can relay an outbox, and removes the kinds whose backlog it may not read.
+pub(super) fn limit_relay(rights: &Rights, who: &str, relay: &mut RelayReport) -> Result<(), ApiError> {
+    if !rights.may_relay() {
+        return Err(ApiError::forbidden(format!(
+            "permission denied: {who} cannot relay an outbox; ask an operator for a grant such as submit = [\"shop.*\"]"
+        )));
+    }
+    if rights.role < Role::Submitter {
+        relay.kinds.retain(|kind| rights.grants.submit.matches(kind));
+    }
+    Ok(())
 }
 
 /// Returns the job of a run or of one of its steps.
@@ -50,12 +64,11 @@ pub(super) fn check_list(who: &str, filter: &ListFilter) -> Result<(), ApiError>
 pub(super) fn limit_trends(rights: &Rights, who: &str, query: &mut TrendQuery) -> Result<(), ApiError> {
     let granted = &rights.grants;
     let is_by_job = *query.by.get_or_insert(Grouping::Job) == Grouping::Job;
-    if is_by_job && query.name.as_deref().is_none_or(|job| granted.may_run(job)) {
+    if is_by_job && query.name.as_deref().is_none_or(|job| rights.sees_job(job)) {
         return Ok(());
     }
     Err(ApiError::forbidden(format!(
-        "permission denied: {who} can see only the trends of its jobs; its grant is run = {}",
-        granted.run
+        "permission denied: {who} can see only the trends of its jobs; its grant is {granted}"
     )))
 }
 

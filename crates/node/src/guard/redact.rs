@@ -4,7 +4,7 @@
 use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
 use proto::failures::FailureGroup;
-use proto::job::{self, JobView, RunView};
+use proto::job::{self, JobName, JobView, RunSummary, RunView};
 use proto::schedule::ScheduleView;
 use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskView};
 
@@ -33,6 +33,23 @@ impl Viewer<'_> {
         self.owner.is_some() && spec.owner.as_deref() == self.owner
     }
 
+    /// Returns true if the caller may read the content of a task: its own, or a run or step of a job in its `view` or `approve` grant.
+    pub(super) fn reads(self, spec: &TaskSpec) -> bool {
+        self.owns(spec) || self.views(spec) || self.approves(spec)
+    }
+
+    /// Returns true if the `view` grant, which includes output, covers the job of this run or step.
+    pub(super) fn views(self, spec: &TaskSpec) -> bool {
+        job_of(spec).is_some_and(|job| self.rights.grants.may_view(job.as_str()))
+    }
+
+    /// Like [`reads`](Self::reads), for the summary of a run of `job`.
+    fn reads_summary(self, job: &JobName, run: &RunSummary) -> bool {
+        self.owner.is_some() && run.owner.as_deref() == self.owner
+            || self.rights.grants.may_view(job.as_str())
+            || self.rights.grants.may_approve(job.as_str())
+    }
+
     /// Returns true if the caller may know that the task exists.
     pub(super) fn sees(self, task: &TaskView) -> bool {
         let is_granted = match job_of(&task.spec) {
@@ -44,6 +61,7 @@ impl Viewer<'_> {
             || task.is_purged()
             || self.owns(&task.spec) && is_granted
             || self.approves(&task.spec)
+            || self.views(&task.spec)
     }
 
     fn has_role(self) -> bool {
@@ -85,17 +103,14 @@ pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
         }
         ApiResponse::Schedule(found) => conceal(found, |found| !caller.owns(&found.spec.task), NO_SCHEDULE),
         ApiResponse::Jobs(Ok(list)) => {
-            let approves = |job: &JobView| caller.rights.grants.may_approve(job.name.as_str());
-            list.jobs.retain(|job| caller.rights.may_run(&job.name) || approves(job));
+            list.jobs.retain(|job| caller.rights.sees_job(job.name.as_str()));
             for job in &mut list.jobs {
                 job.schedules.clear();
-                let sees_all = approves(job);
-                job.recent
-                    .retain(|run| sees_all || run.owner.is_some() && run.owner.as_deref() == caller.owner);
+                job.recent.retain(|run| caller.reads_summary(&job.name, run));
             }
         }
         ApiResponse::Trends(Ok(trends)) => {
-            trends.series.retain(|series| caller.rights.grants.may_run(&series.name));
+            trends.series.retain(|series| caller.rights.sees_job(&series.name));
         }
         _ => {}
     }
@@ -119,10 +134,11 @@ fn view(task: &mut TaskView, caller: Viewer<'_>) {
     if is_configured(&task.spec) {
         configured(&mut task.spec, caller);
     }
-    if caller.owns(&task.spec) || caller.approves(&task.spec) {
+    if caller.reads(&task.spec) {
         return;
     }
     spec(&mut task.spec);
+    task.params.clear();
     task.checkpoint = None;
     task.result = None;
     task.error = None;
@@ -156,9 +172,13 @@ fn configured(step: &mut TaskSpec, caller: Viewer<'_>) {
     }
 }
 
-/// Removes the values in the parameters of a job that the caller cannot start.
+/// Removes a job's commands, the parameters of other owners' runs, and the values in its parameters unless it is granted.
 fn definition(job: &mut JobView, caller: Viewer<'_>) {
-    if caller.rights.may_run(&job.name) {
+    job.commands.clear();
+    for run in job.recent.iter_mut().filter(|run| !caller.reads_summary(&job.name, run)) {
+        run.params.clear();
+    }
+    if caller.rights.sees_job(job.name.as_str()) {
         return;
     }
     for param in &mut job.params {
@@ -177,7 +197,7 @@ fn failures(group: &mut FailureGroup, caller: Viewer<'_>) {
 
 fn run(run: &mut RunView, caller: Viewer<'_>) {
     view(&mut run.task, caller);
-    if caller.owns(&run.task.spec) || caller.approves(&run.task.spec) {
+    if caller.reads(&run.task.spec) {
         return;
     }
     run.params.clear();
@@ -212,7 +232,7 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
         why.reason = format!("{}{progress} (details visible only to callers with a role)", why.state);
         why.remedy = None;
     }
-    let is_own = caller.owns(&task.spec) || caller.approves(&task.spec);
+    let is_own = caller.reads(&task.spec);
     if let Some(keys) = task.spec.rules().keys.as_ref().filter(|_| !is_own || is_configured(&task.spec)) {
         for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
             why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);

@@ -29,19 +29,28 @@ impl Rights {
             || match need {
                 Need::Read | Need::Operate => false,
                 Need::Work => !self.grants.work.is_empty(),
-                Need::ReadJobs => !self.grants.run.is_empty(),
+                Need::ReadJobs => !self.grants.run.is_empty() || !self.grants.view.is_empty(),
+                Need::ReadOwn => self.can_meet(Need::Submit) || self.can_meet(Need::ReadJobs),
                 Need::ReadOwnSchedule | Need::OwnTasks | Need::OwnSchedule | Need::Signal => {
                     !self.grants.submit.is_empty()
                 }
-                Need::ReadOwn | Need::Submit | Need::OwnTask => {
-                    !self.grants.submit.is_empty() || !self.grants.run.is_empty()
-                }
+                Need::Submit | Need::OwnTask => !self.grants.submit.is_empty() || !self.grants.run.is_empty(),
             }
     }
 
     /// Returns true if the caller can start the job. The submitter role does not suffice, because a job can run as any user.
     pub(super) fn may_run(&self, job: &JobName) -> bool {
         self.role == Role::Operator || self.grants.may_run(job.as_str())
+    }
+
+    /// Returns true if a grant lets the caller see the job with this name.
+    pub(super) fn sees_job(&self, job: &str) -> bool {
+        self.grants.may_run(job) || self.grants.may_view(job) || self.grants.may_approve(job)
+    }
+
+    /// Returns true if the caller can submit worker tasks, and can therefore relay an outbox.
+    pub(super) fn may_relay(&self) -> bool {
+        self.role >= Role::Submitter || !self.grants.submit.is_empty()
     }
 
     /// Returns true if the caller's access to tasks is limited to runs.

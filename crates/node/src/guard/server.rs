@@ -202,15 +202,18 @@ where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone + Send + Sync,
 {
     fn check(&self, intent: &Intent<'_>) -> Result<(), ApiError> {
+        let rights = self.rights();
         let need = match intent.right {
             Right::Submit => Need::Submit,
             Right::OwnTask => Need::OwnTask,
             Right::Wait => Need::ReadOwn,
+            // The body, which shows whether the session is that of a relay, has not been read yet.
+            Right::Work if rights.may_relay() => return Ok(()),
             Right::Work => Need::Work,
             Right::Signal => Need::Signal,
             Right::Operate => Need::Operate,
         };
-        self.check_rights(&self.rights(), need).inspect_err(|error| {
+        self.check_rights(&rights, need).inspect_err(|error| {
             self.gate.requests().begin_named(intent.call).end(Some(error));
             let audit::Caller { who, from } = self.connection.named.clone();
             self.audit.record(audit::Entry {

@@ -1,14 +1,18 @@
 //! The gauges of external workers and their backlog.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use instruments::OTHER;
-use proto::worker::{KindView, WorkerList};
+use proto::worker::{KindView, RelayView, WorkerList};
 
 use super::snapshot::{Gauge, by, number, one};
 
 /// Upper bound on the kinds that have their own label value.
 const KINDS_MAX: usize = 500;
+
+/// Upper bound on the outboxes that have their own label value.
+const OUTBOXES_MAX: usize = 100;
 
 /// Returns the gauges. They exist for each kind that has a worker or an unfinished task.
 pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
@@ -36,7 +40,30 @@ pub(super) fn gauges(list: &WorkerList) -> Vec<Gauge> {
         by_kind("worker_kind_paused", "1 if an operator has paused the kind", |kind| {
             u64::from(kind.paused.is_some())
         }),
+        by(
+            "relay_lag_seconds",
+            "Time for which the oldest due row of the outbox has waited for a relay",
+            "outbox",
+            by_outbox(&list.relays, |relay| relay.lag_ms).map(|(outbox, ms)| (outbox, number(ms) / 1e3)),
+        ),
+        by(
+            "relay_invalid_rows",
+            "Number of rows that the outbox retains with an error",
+            "outbox",
+            by_outbox(&list.relays, |relay| relay.invalid).map(|(outbox, rows)| (outbox, number(rows))),
+        ),
     ]
+}
+
+/// Returns the highest value that the relays of each outbox report. Outboxes beyond the limit share the label `other`.
+fn by_outbox(relays: &[RelayView], value: fn(&RelayView) -> u64) -> impl Iterator<Item = (&str, u64)> {
+    let mut highest: BTreeMap<&str, u64> = BTreeMap::new();
+    for relay in relays {
+        let has_label = highest.len() < OUTBOXES_MAX || highest.contains_key(&*relay.outbox);
+        let known = highest.entry(if has_label { &relay.outbox } else { OTHER }).or_default();
+        *known = value(relay).max(*known);
+    }
+    highest.into_iter()
 }
 
 /// Keeps the kinds with the most tasks, and sums up the rest as `other`. A kind with that name is part of the sum.
@@ -60,6 +87,20 @@ fn bounded(kinds: &[KindView]) -> Vec<KindView> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outboxes_have_one_value_each_and_bounded_labels() {
+        let relay = |n: u64| RelayView {
+            worker: "relay".parse().unwrap(),
+            outbox: format!("db{}", n / 2),
+            lag_ms: n,
+            invalid: 0,
+            last_seen_ms: 0,
+        };
+        let relays: Vec<_> = (0..300).map(relay).collect();
+        let lags: BTreeMap<_, _> = by_outbox(&relays, |relay| relay.lag_ms).collect();
+        assert_eq!((lags.len(), lags["db0"], lags[OTHER]), (101, 1, 299));
+    }
 
     #[test]
     fn the_kinds_with_the_fewest_tasks_share_one_label() {

@@ -5,7 +5,7 @@
 pub enum Need {
     /// The caller is a reader. Content of others' tasks is removed from the response.
     Read,
-    /// The caller is a reader, or has a `submit` or `run` grant and sees only its own tasks.
+    /// The caller is a reader, or has a grant and sees only its own tasks and the runs that the grant covers.
     ReadOwn,
     /// The caller is a reader, or has a `submit` grant and sees only its own schedules.
     ReadOwnSchedule,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Submission;
 use crate::NodeId;
+use crate::backfill::BackfillRequest;
 use crate::bulk::BulkOrder;
 use crate::failures::{GroupAction, GroupScope};
 use crate::operate::{OperateOrder, Quota, Said};
@@ -96,6 +97,21 @@ pub(super) fn schedule_order(order: &ScheduleOrder) -> Description {
     }
 }
 
+/// Describes a request that starts or cancels a backfill. Returns `None` for a dry run.
+pub(super) fn backfill(
+    name: &crate::schedule::ScheduleName,
+    request: &BackfillRequest,
+) -> Option<Description> {
+    let detail = match request {
+        BackfillRequest::Start(new) if new.dry_run => return None,
+        BackfillRequest::Start(new) => {
+            format!("from {:.40} to {:.40}, {} at a time", new.from, new.to, new.parallel)
+        }
+        BackfillRequest::Cancel => "cancel".to_owned(),
+    };
+    Some(on([name]).detail(detail))
+}
+
 pub(super) fn vip_order(order: &VipOrder) -> Description {
     match order {
         VipOrder::Move { service, to: None } => on([service]).detail("move".to_owned()),
@@ -130,6 +146,9 @@ pub(super) fn finish_upgrade(without: &[NodeId]) -> Description {
 }
 
 pub(super) fn worker(sync: &SyncRequest) -> Description {
+    if let Some(relay) = &sync.relay {
+        return on([&sync.name]).detail(format!("relay of {:.128}", relay.outbox));
+    }
     let mut kinds = sync.kinds.iter().take(KINDS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     if sync.kinds.len() > KINDS_MAX {
         kinds = format!("{kinds} and {} more", sync.kinds.len() - KINDS_MAX);

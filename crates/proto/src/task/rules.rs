@@ -59,6 +59,10 @@ pub struct Rules {
     /// The job that the task runs. The task's kind must be `job`, and its payload is a JSON object of parameters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobName>,
+    /// The run of the same job that this run repeats. The receiving node copies the schedule and the tick of that run to
+    /// [`TaskSpec::origin`](super::TaskSpec::origin).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeats: Option<TaskId>,
     /// The options for running on all nodes, or for each item of a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fan_out: Option<FanOut>,

@@ -24,6 +24,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
     callback.map_or(Ok(()), crate::operate::check_kind)?;
     let problems = [
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
+        (rules.repeats.is_some() && rules.job.is_none(), "only a run of a job can repeat another run"),
         (rules.jitter_ms > Some(Rules::DELAY_MS_MAX), "the jitter must not exceed 10 years"),
         (rules.stop_grace_ms > Some(STOP_GRACE_MS_MAX), "the stop grace must not exceed 1h"),
         (

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use coord::log::BodyRef;
 use placement::{Now, extract_requirements};
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
 use proto::{TaskId, job, level};
 use task_store::{FRESH, Task, Transition, hook_task, record_bytes, rules_bytes};
@@ -44,11 +45,8 @@ impl Engine {
         if imitates_hook || self.db.is_reserved(submission.id) {
             return reject(ApiErrorKind::Invalid, "the task ID is reserved; use a random ID".to_owned());
         }
-        if spec.origin.is_some() {
-            return reject(
-                ApiErrorKind::Invalid,
-                "origin can be set only on tasks created by a schedule".to_owned(),
-            );
+        if let Some(Err(message)) = spec.origin.as_deref().map(|origin| self.check_origin(spec, origin)) {
+            return reject(ApiErrorKind::Invalid, message);
         }
         if let Err(error) = self.check_runnable(spec).and_then(|()| self.resolve_job(spec)) {
             return Some(Submitted::Refused(error));
@@ -62,6 +60,20 @@ impl Engine {
             .and_then(|()| room())
             .err()
             .map(Submitted::Refused)
+    }
+
+    /// Checks the origin of a submission. Only a run that repeats another one has an origin, which the receiving node has set.
+    fn check_origin(&self, spec: &TaskSpec, origin: &Origin) -> Result<(), String> {
+        if !origin.backfill || spec.rules().repeats.is_none() {
+            return Err("origin can be set only on tasks created by a schedule".to_owned());
+        }
+        // The run would hold the lock of an unrelated schedule.
+        match self.db.schedule(&origin.schedule).filter(|it| it.spec.task.rules().job != spec.rules().job) {
+            Some(other) => {
+                Err(format!("schedule {} no longer runs this job; start a new run instead", other.name()))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks whether a node or a worker could run the task. A worker task is accepted while no worker is connected.

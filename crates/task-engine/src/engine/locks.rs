@@ -1,7 +1,7 @@
 //! Locks and limits: those that tasks declare, and the implicit ones of schedules and jobs.
 //!
 //! Every attempt of a schedule's task holds an implicit lock, whatever the policy, because the policy can change while the attempt
-//! runs. Only tasks of a schedule that forbids overlaps wait for that lock. It follows from the task's origin and is not stored.
+//! runs. Only tasks of a schedule that limits overlaps wait for that lock. It follows from the task's origin and is not stored.
 
 use proto::AttemptId;
 use proto::job::JobName;
@@ -18,7 +18,16 @@ impl Engine {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
     pub fn overlap_lock(&self, task: &Task) -> Option<Limit> {
         let name = &task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?.schedule;
-        let forbids = |it: &&Schedule| it.spec.overlap == Overlap::Forbid && !is_reboot(&it.spec);
+        let backfill_runs = || {
+            let key = lock_key(name);
+            self.waiting.holders(&key).any(|it| self.db.get(it.task).is_some_and(Task::is_backfill))
+        };
+        let forbids = |it: &&Schedule| match it.spec.overlap {
+            Overlap::Allow => false,
+            Overlap::Forbid => !is_reboot(&it.spec),
+            // A tick does not replace the run of a backfill, so the two wait for each other.
+            Overlap::Replace => task.is_backfill() || backfill_runs(),
+        };
         let own = self.db.schedule(name).filter(forbids).and_then(|_| self.held(lock_key(name)));
         own.or_else(|| self.renamed_schedule_lock(task))
     }
@@ -118,7 +127,7 @@ fn schedule_lock_key(task: &Task) -> Option<String> {
 
 /// Returns true if the task was triggered and has neither started nor been retried. It then starts whatever else runs.
 fn is_fresh_trigger(task: &Task) -> bool {
-    task.spec.origin.as_deref().is_some_and(|origin| origin.triggered)
+    task.regular_origin().is_some_and(|origin| origin.triggered)
         && task.attempt_count == 0
         && !task.was_retried()
 }

@@ -145,6 +145,16 @@ impl Engine {
         let schedules =
             schedules.chain(self.db.schedules_after(None).filter(|it| it.configured).map(Schedule::name));
         for name in schedules.filter(|name| !planned.schedules.contains_key(*name)).collect::<BTreeSet<_>>() {
+            if self
+                .db
+                .schedule(name)
+                .and_then(|it| it.backfill.as_ref())
+                .is_some_and(|it| it.next_ms.is_some())
+            {
+                notes.push(format!(
+                    "schedule.{name}: the schedule is removed, so its backfill starts no further runs"
+                ));
+            }
             let Some(oldest) = self.db.unfinished_runs(name).next() else { continue };
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)

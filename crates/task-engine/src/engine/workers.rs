@@ -134,12 +134,24 @@ impl Engine {
 
     fn open_sync(&mut self, now: Now, sync: &mut WorkerSync, log: LogState) {
         let SyncRequest {
-            seq, kinds, labels, slots, holding, reports, ends, wait_ms, leaving, problems, ..
+            seq,
+            kinds,
+            labels,
+            slots,
+            holding,
+            reports,
+            ends,
+            wait_ms,
+            leaving,
+            problems,
+            relay,
+            ..
         } = std::mem::take(&mut sync.request);
         let id = &sync.id.clone();
         let Some(worker) = self.sessions.get_mut(&id.name) else { return };
         (worker.seq, worker.seen) = (seq, now.at);
         worker.problems = problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
+        worker.relay = relay;
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
         self.renew_lease(now, id);
@@ -259,13 +271,18 @@ impl Engine {
         // Workers take turns, so that one application cannot hide the problems of another.
         let all = (0..PROBLEMS_MAX).flat_map(|index| {
             let connected = self.sessions.iter().filter(|(_, worker)| !worker.is_leaving);
-            connected.filter_map(move |(name, worker)| Some((name, worker.problems.get(index)?)))
+            connected.filter_map(move |(name, worker)| Some((name, worker, worker.problems.get(index)?)))
         });
         let (mut seen, hint) = (BTreeSet::new(), "correct the application, and restart its workers");
-        all.filter(|(_, text)| seen.insert(*text))
+        all.filter(|(.., text)| seen.insert(*text))
             .take(PROBLEMS_MAX)
-            .map(|(name, text)| {
-                finding(format!("worker {name} reports: {text}"), Some(hint.to_owned()), None)
+            .map(|(name, worker, text)| match worker.relay {
+                Some(_) => finding(
+                    format!("relay {name} reports: {text}"),
+                    Some("check the relay's log".to_owned()),
+                    None,
+                ),
+                None => finding(format!("worker {name} reports: {text}"), Some(hint.to_owned()), None),
             })
             .collect()
     }

@@ -146,7 +146,7 @@ impl Finished {
     pub(super) fn insert(&mut self, task: &Task) {
         let Some(at) = task.finished_ms else { return };
         let failed = task.state().is_failure() || task.has_lost_result();
-        let group = match task.spec.origin.as_deref() {
+        let group = match task.regular_origin() {
             Some(origin) => Group::Run { schedule: origin.schedule.clone(), failed },
             None if failed => Group::Failure,
             None => Group::Other,

@@ -37,7 +37,7 @@ pub(super) struct LastResults {
 impl LastResults {
     /// Updates the index after a task's finish time has changed. `None` is an unfinished or absent task.
     pub(super) fn moved(&mut self, task: &Task, from_ms: Option<u64>, to_ms: Option<u64>) {
-        let Some(origin) = &task.spec.origin else { return };
+        let Some(origin) = task.regular_origin() else { return };
         let key = |ms: u64| (origin.schedule.clone(), (ms, task.id));
         if let Some(ms) = from_ms {
             self.finished.remove(&key(ms));
@@ -111,7 +111,7 @@ impl Database {
                 self.put_entry(Owner::JobResults, job.as_str(), &runs);
             }
         }
-        if let Some(name) = task.spec.origin.as_ref().map(|origin| &origin.schedule)
+        if let Some(name) = task.regular_origin().map(|origin| &origin.schedule)
             && self.schedule(name).is_some()
             && let Some((run, recent)) = schedule_run(task)
         {
@@ -165,6 +165,7 @@ fn job_run(run: &Task) -> JobRun {
         submitted_ms: run.submitted_ms,
         started_ms: run.started_ms(),
         finished_ms: run.finished_ms,
+        params: proto::job::brief_params(&run.spec),
     };
     (run.order, summary)
 }

@@ -368,6 +368,7 @@ mod tests {
         let names = ["yearly", "minutely"].map(|name| name.parse::<ScheduleName>().expect("valid"));
         for name in &names {
             db.insert_schedule(Schedule {
+                backfill: None,
                 name: name.clone(),
                 id: ScheduleId::from_u128(7),
                 revision: 1,
@@ -381,7 +382,8 @@ mod tests {
         }
         let run = |db: &mut Database, n: u128, of: usize| {
             let mut task = task(n, TaskState::Succeeded, Some(n as u64));
-            let origin = Origin { schedule: names[of].clone(), tick_ms: n as u64, triggered: false };
+            let origin =
+                Origin { schedule: names[of].clone(), tick_ms: n as u64, triggered: false, backfill: false };
             task.spec.origin = Some(Box::new(origin));
             db.insert(task);
         };

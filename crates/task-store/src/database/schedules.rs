@@ -8,7 +8,8 @@ use proto::schedule::ScheduleName;
 use super::Database;
 use crate::record::{self, Owner, Schedule, Task, schedule_key};
 
-/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission.
+/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission. Backfills are
+/// not included.
 #[derive(Debug, Default)]
 pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, u64), TaskId>);
 
@@ -17,13 +18,13 @@ impl UnfinishedRuns {
     pub(super) fn update(&mut self, task: &Task) {
         if task.state().is_final() {
             self.remove(task);
-        } else if let Some(origin) = &task.spec.origin {
+        } else if let Some(origin) = task.regular_origin() {
             self.0.insert((origin.schedule.clone(), task.order), task.id);
         }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
-        if let Some(origin) = &task.spec.origin {
+        if let Some(origin) = task.regular_origin() {
             self.0.remove(&(origin.schedule.clone(), task.order));
         }
     }
@@ -48,6 +49,11 @@ impl Database {
     /// Returns the number of schedules.
     pub fn schedules_len(&self) -> usize {
         self.schedules.len()
+    }
+
+    /// Returns true if the schedule has changed since the last [`take_changes`](Self::take_changes).
+    pub fn is_schedule_unwritten(&self, key: u128) -> bool {
+        self.schedules_dirty.contains(&key)
     }
 
     /// Returns the oldest unfinished task of a schedule.
@@ -78,7 +84,7 @@ impl Database {
     /// already shows this due time as handled. The record lacks it if an earlier leader failed after writing the task and before
     /// writing the schedule.
     pub fn undecided_tick(&self, task: &Task) -> Option<(u128, u64)> {
-        let origin = task.spec.origin.as_deref().filter(|origin| !origin.triggered)?;
+        let origin = task.regular_origin().filter(|origin| !origin.triggered)?;
         let schedule = self.schedule(&origin.schedule)?;
         let undecided = origin.tick_ms > schedule.progress.until_ms;
         let its_own = || record::tick_task(schedule.id, origin.tick_ms) == task.id;

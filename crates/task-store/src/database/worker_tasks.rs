@@ -28,6 +28,11 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    /// Returns the number of all unfinished tasks.
+    pub const fn total(self) -> u64 {
+        self.queued + self.running + self.deferred
+    }
+
     const fn counter(&mut self, state: TaskState) -> Option<&mut u64> {
         match state {
             TaskState::Queued | TaskState::Retrying => Some(&mut self.queued),

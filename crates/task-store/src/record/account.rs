@@ -30,12 +30,12 @@ impl Account {
     }
 
     /// Returns the account for a task's space in the log, which is never stored. A held account starts no tasks, so it is narrower
-    /// than a kind: one schedule, the runs or the steps of one job, the hooks of one source, or one owner's tasks of one kind.
+    /// than a kind: one schedule or its backfills, the runs or the steps of one job, the hooks of one source, or one owner's tasks of one kind.
     pub fn in_log(spec: &TaskSpec) -> Self {
         let (rules, mut hasher) = (spec.rules(), DefaultHasher::new());
         let job = rules.job.as_ref().or_else(|| rules.step.as_ref()?.job.as_ref());
         match (&spec.origin, job) {
-            (Some(origin), _) => (0_u8, origin.schedule.as_str()).hash(&mut hasher),
+            (Some(origin), _) => (0_u8, origin.schedule.as_str(), origin.backfill).hash(&mut hasher),
             (None, Some(job)) => (1_u8, job.as_str()).hash(&mut hasher),
             (None, None) => (2_u8, &spec.kind, &spec.owner).hash(&mut hasher),
         }

@@ -58,6 +58,7 @@ pub(crate) fn purged_view(id: TaskId, state: TaskState) -> TaskView {
         result: None,
         error: None,
         run_started_ms: None,
+        params: Default::default(),
         acknowledged: None,
         archived: false,
     }

@@ -55,6 +55,12 @@ pub fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
     TaskId::from_u128(digest("taskd tick", &[&schedule.as_u128().to_be_bytes(), &tick_ms.to_be_bytes()]))
 }
 
+/// Returns the ID of the task that a backfill creates for a tick. Every leader gets the same ID.
+pub fn backfill_task(schedule: ScheduleId, backfill: ScheduleId, tick_ms: u64) -> TaskId {
+    let [schedule, backfill] = [schedule, backfill].map(|id| id.as_u128().to_be_bytes());
+    TaskId::from_u128(digest("taskd backfill", &[&schedule, &backfill, &tick_ms.to_be_bytes()]))
+}
+
 /// Returns the ID of the task that a `@reboot` schedule creates for one boot of a node. Every leader gets the same ID.
 pub fn boot_task(schedule: ScheduleId, node: &NodeId, boot: Incarnation) -> TaskId {
     let (schedule, boot) = (schedule.as_u128().to_be_bytes(), boot.as_u128().to_be_bytes());

@@ -29,6 +29,7 @@ impl Page {
         let mut bytes = VIEW + texts.into_iter().flatten().map(str::len).sum::<usize>();
         bytes += spec.labels.iter().map(|(key, value)| 8 + key.len() + value.len()).sum::<usize>();
         bytes += spec.origin.as_ref().map_or(0, |origin| ORIGIN + origin.schedule.as_str().len());
+        bytes += proto::job::BRIEF_PARAMS_BYTES_MAX * usize::from(spec.rules().job.is_some());
         bytes += PROGRESS * usize::from(task.progress.is_some());
         bytes += ACKNOWLEDGMENT * usize::from(task.acknowledged.is_some());
         bytes +=
@@ -68,7 +69,7 @@ const VIEW: usize = 400;
 const RECORD_OVERHEAD: u64 = 1_024;
 
 /// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.
-const ORIGIN: usize = 60;
+const ORIGIN: usize = 70;
 
 /// Bytes that the options of a run or the position of a step need.
 const RUN: usize = 300;

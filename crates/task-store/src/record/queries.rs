@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::schedule::{RecentRun, Run};
+use proto::schedule::{Origin, RecentRun, Run};
 use proto::task::{AttemptEnd, Rate, TaskState};
 
 use super::EndCause;
@@ -167,6 +167,16 @@ impl Task {
         let never = |end: &AttemptEnd| EndCause::of(end) == Some(EndCause::NeverStarted);
         let mut others = self.attempts.iter().filter(|attempt| attempt.number != number);
         others.all(|attempt| attempt.end.as_ref().is_some_and(never))
+    }
+
+    /// Returns true if the task makes up or repeats a past tick of a schedule.
+    pub fn is_backfill(&self) -> bool {
+        self.spec.origin.as_deref().is_some_and(|origin| origin.backfill)
+    }
+
+    /// Returns the task's origin if the task counts toward the state of its schedule, which that of a backfill does not.
+    pub fn regular_origin(&self) -> Option<&Origin> {
+        self.spec.origin.as_deref().filter(|origin| !origin.backfill)
     }
 
     /// Returns a summary for the history of the schedule that created the task. None if no schedule did, or if the task has not

@@ -1,5 +1,6 @@
 //! The record of a schedule.
 
+use proto::backfill::Backfill;
 use proto::schedule::{ScheduleName, ScheduleSpec, Tick, TickCounts, TickEnd};
 use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,26 @@ pub struct Schedule {
     pub configured: bool,
     /// The due times that have been handled.
     pub progress: ScheduleProgress,
+    /// The current or latest backfill. Requires level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<Box<BackfillRecord>>,
+}
+
+/// A backfill as it is stored with its schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackfillRecord {
+    /// Identity from which the IDs of the backfill's tasks are derived.
+    pub id: ScheduleId,
+    /// The schedule's expression at the start, so that a later change does not alter the ticks.
+    pub cron: String,
+    /// The schedule's time zone at the start.
+    pub zone: String,
+    /// The next tick that needs a run, in Unix milliseconds. `None` once no further run will be created.
+    pub next_ms: Option<u64>,
+    /// The ticks whose runs have been created and not yet counted as finished.
+    pub active_ms: Vec<u64>,
+    /// The range and the counts.
+    pub progress: Backfill,
 }
 
 /// How far a schedule has come: which of its due times have been handled, and with what result.
@@ -71,6 +92,7 @@ impl Schedule {
             paused: false,
             configured: false,
             progress,
+            backfill: None,
         }
     }
 

@@ -3,6 +3,8 @@
 mod restored;
 mod transition;
 
+use std::collections::BTreeMap;
+
 use coord::log::BodyRef;
 use proto::TaskId;
 use proto::history::Steps;
@@ -258,6 +260,7 @@ impl Task {
             result,
             error,
             run_started_ms: self.run.as_ref().and_then(|run| run.started_ms),
+            params: if payload { BTreeMap::new() } else { proto::job::brief_params(&self.spec) },
             acknowledged: self.acknowledged.clone(),
             archived: false,
             progress: self.progress.as_deref().cloned(),

@@ -51,6 +51,8 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
         nodes::release,
         nodes::undrain,
         output::read,
+        schedules::backfill,
+        schedules::cancel_backfill,
         schedules::list,
         schedules::pause,
         schedules::put,

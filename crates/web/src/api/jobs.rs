@@ -74,6 +74,8 @@ struct NewRun {
     idempotency_key: Option<String>,
     /// Name for display and filtering.
     name: Option<String>,
+    /// ID of an earlier run of the job. The new run has the same schedule and scheduled time (`TASKD_TICK`), if any.
+    repeats: Option<TaskId>,
 }
 
 impl NewRun {
@@ -92,7 +94,7 @@ impl NewRun {
         let spec = TaskSpec {
             name: self.name,
             idempotency_key: self.idempotency_key.or(key),
-            rules: Some(Box::new(Rules { job: Some(job), ..Rules::default() })),
+            rules: Some(Box::new(Rules { job: Some(job), repeats: self.repeats, ..Rules::default() })),
             ..TaskSpec::new(job::KIND, Value::Object(params).to_string().into_bytes())
         };
         Ok(Submission { id: self.id.unwrap_or_else(draw_id), spec })

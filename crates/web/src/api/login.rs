@@ -42,6 +42,10 @@ struct Me {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schema(required = false))]
     approve: Vec<String>,
+    /// The jobs whose runs the caller is granted to read, regardless of their owner. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(required = false))]
+    view: Vec<String>,
     /// ID of the responding node.
     node: String,
     /// Cluster ID. Null if it is not known yet or the caller has no read access.
@@ -71,6 +75,7 @@ async fn me(visitor: Visitor) -> Shown {
         submit: grants.submit.iter().map(str::to_owned).collect(),
         run: grants.run.iter().map(str::to_owned).collect(),
         approve: grants.approve.iter().map(str::to_owned).collect(),
+        view: grants.view.iter().map(str::to_owned).collect(),
         node: session.node,
         cluster,
         version: env!("CARGO_PKG_VERSION"),

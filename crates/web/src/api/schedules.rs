@@ -3,8 +3,9 @@
 use axum::Router;
 use axum::routing::{get, post};
 use client::{draw_id, draw_schedule_id, rpc};
-use proto::TaskId;
+use proto::backfill::{BackfillRequest, NewBackfill};
 use proto::schedule::{ScheduleDone, ScheduleName, ScheduleOrder, ScheduleView};
+use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, parse};
@@ -16,6 +17,7 @@ pub(super) fn routes() -> Router {
     Router::new()
         .route("/v1/schedules", get(list))
         .route("/v1/schedules/{name}", get(show).put(put).delete(remove))
+        .route("/v1/schedules/{name}/backfill", post(backfill).delete(cancel_backfill))
         .route("/v1/schedules/{name}/pause", post(pause))
         .route("/v1/schedules/{name}/resume", post(resume))
         .route("/v1/schedules/{name}/trigger", post(trigger))
@@ -181,4 +183,52 @@ async fn trigger(
     let task = task.unwrap_or_else(draw_id);
     let done = ask(&visitor, ScheduleOrder::Trigger { name, task }).await?;
     Ok(Shown::new(&Triggered { task: done.task.unwrap_or(task), schedule: done.schedule }))
+}
+
+/// The range and the options of a backfill.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct BackfillOptions {
+    /// Start of the range: a date, or a time with an optional offset. The default offset is that of the schedule's time zone.
+    from: String,
+    /// End of the range, inclusive, in the same format. A date includes its whole day.
+    to: String,
+    /// Maximum number of concurrent runs, from 1 (the default) to 64.
+    parallel: Option<u32>,
+    /// Return the ticks without running them.
+    #[serde(default)]
+    dry_run: bool,
+    /// Client-generated ID for the backfill: 32 hexadecimal digits. Makes the request safe to retry.
+    id: Option<ScheduleId>,
+}
+
+/// Runs a schedule for a past range of its ticks, up to 10,000, oldest first.
+#[cfg_attr(test, utoipa::path(
+    post,
+    path = "/v1/schedules/{name}/backfill",
+    params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
+    request_body(content = BackfillOptions, example = json!({"from": "2026-01-01", "to": "2026-01-07", "dry_run": true})),
+    responses((status = 200, description = "The backfill", body = proto::backfill::BackfillPlan)),
+))]
+async fn backfill(
+    visitor: Visitor,
+    Named(name): Named<ScheduleName>,
+    Body(options): Body<BackfillOptions>,
+) -> Answer<Shown> {
+    let BackfillOptions { from, to, parallel, dry_run, id } = options;
+    let (id, parallel) = (id.unwrap_or_else(draw_schedule_id), parallel.unwrap_or(1));
+    let request = BackfillRequest::Start(NewBackfill { id, from, to, parallel, dry_run });
+    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(backfill(name, request))).await?))
+}
+
+/// Cancels the backfill of a schedule, together with its unfinished runs.
+#[cfg_attr(test, utoipa::path(
+    delete,
+    path = "/v1/schedules/{name}/backfill",
+    params(("name" = ScheduleName, Path, description = "Name of the schedule", example = "nightly")),
+    responses((status = 200, description = "The backfill", body = proto::backfill::BackfillPlan)),
+))]
+async fn cancel_backfill(visitor: Visitor, Named(name): Named<ScheduleName>) -> Answer<Shown> {
+    Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(backfill(name, BackfillRequest::Cancel))).await?))
 }

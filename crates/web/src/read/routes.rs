@@ -45,6 +45,7 @@ impl<'a> Route<'a> {
             ["runs", id, "resume"] => ("resume_run", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["runs", id, _] => ("cancel_without_cleanup", Right::Operate, Some(id), OPTIONS_BYTES_MAX),
             ["schedules", name] => ("schedule_order", Right::Submit, Some(name), DOCUMENT_BYTES_MAX),
+            ["schedules", name, "backfill"] => ("backfill", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["schedules", name, _] => ("schedule_order", Right::Submit, Some(name), OPTIONS_BYTES_MAX),
             ["failures", "bulk"] => ("bulk_group", Right::OwnTask, None, OPTIONS_BYTES_MAX),
             ["kinds", kind, _] => ("pause_kind", Right::Operate, Some(kind), OPTIONS_BYTES_MAX),

@@ -45,9 +45,18 @@ impl History {
         merge(live, archived, limit as usize)
     }
 
+    /// Lists jobs. To fit into a response, the list of all jobs has the parameters of only the latest run of each.
+    pub(in crate::api_server) async fn jobs(self, name: Option<JobName>) -> Result<JobList, ApiError> {
+        let with_params = if name.is_some() { usize::MAX } else { 1 };
+        let mut list = self.jobs_with_archive(name).await?;
+        let earlier = list.jobs.iter_mut().flat_map(|job| job.recent.iter_mut().skip(with_params));
+        earlier.for_each(|run| run.params.clear());
+        Ok(list)
+    }
+
     /// Lists jobs. Archived runs are added to the recent runs of a single job, and of the jobs that have none or seem to
     /// have failed: a success that was purged below level 4 has left no summary in the task log.
-    pub(in crate::api_server) async fn jobs(self, name: Option<JobName>) -> Result<JobList, ApiError> {
+    async fn jobs_with_archive(self, name: Option<JobName>) -> Result<JobList, ApiError> {
         let is_single = name.is_some();
         let mut list = self.live.jobs(name).await?;
         let Some(archive) = &self.archive else { return Ok(list) };
@@ -126,6 +135,7 @@ fn summary(run: &TaskView) -> RunSummary {
         submitted_ms: run.submitted_ms,
         started_ms: run.run_started_ms,
         finished_ms: run.finished_ms,
+        params: run.params.clone(),
     }
 }
 

@@ -3,9 +3,9 @@
 use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiRequest, ApiResponse, Need, Submission, Via, need};
 use proto::bulk::{BulkAction, BulkOrder};
-use proto::schedule::ScheduleOrder;
+use proto::schedule::{Origin, ScheduleName, ScheduleOrder};
 use proto::task::{TaskSpec, TaskView};
-use proto::worker::ResultAccess;
+use proto::worker::{ResultAccess, SyncRequest};
 use tarpc::context::Context;
 use tarpc::server::Serve;
 use task_spec::authorize;
@@ -34,11 +34,17 @@ where
             known.map_err(|error| ApiError::forbidden(error.to_string()))?;
         }
         let needed = need(request);
-        self.check_rights(rights, needed)?;
+        match request {
+            ApiRequest::WorkerSync { request: SyncRequest { relay: Some(relay), .. }, .. } => {
+                grants::limit_relay(rights, self.who(), relay)?;
+            }
+            _ => self.check_rights(rights, needed)?,
+        }
         let role = rights.role;
         match request {
             ApiRequest::Submit { tasks, .. } => {
                 let (owner, permit) = (owner(&self.connection.caller), self.permit(rights));
+                let is_single = tasks.len() == 1;
                 for Submission { spec, .. } in tasks {
                     if role < Role::Operator {
                         authorize::task(&permit, spec)?;
@@ -47,6 +53,13 @@ where
                         grants::scope_key(self.who(), spec)?;
                     }
                     spec.owner.clone_from(&owner);
+                    if let Some(run) = spec.rules().repeats {
+                        if !is_single {
+                            let message = "a run that repeats another run must be submitted alone";
+                            return Err(ApiError::new(ApiErrorKind::Invalid, message));
+                        }
+                        spec.origin = self.repeated_origin(rights, context, run, spec).await?;
+                    }
                 }
             }
             ApiRequest::CompareTasks { tasks, .. } if role < Role::Operator => {
@@ -59,7 +72,14 @@ where
             }
             ApiRequest::ScheduleOrder { order, .. } => {
                 if role < Role::Operator {
-                    self.own_schedule(rights, context, order).await?;
+                    let is_new = |error: &ApiError| {
+                        error.kind == ApiErrorKind::NotFound && matches!(order, ScheduleOrder::Add { .. })
+                    };
+                    match self.own_schedule(rights, context, order.name()).await {
+                        Ok(stored) => authorize::schedule_order(&self.permit(rights), order, &stored)?,
+                        Err(error) if is_new(&error) => {}
+                        Err(error) => return Err(error),
+                    }
                 }
                 if let ScheduleOrder::Add { spec, .. } = order {
                     if role < Role::Operator {
@@ -67,6 +87,10 @@ where
                     }
                     spec.task.owner = owner(&self.connection.caller);
                 }
+            }
+            ApiRequest::Backfill { name, request, .. } if role < Role::Operator => {
+                let stored = self.own_schedule(rights, context, name).await?;
+                authorize::backfill(&self.permit(rights), name, request, &stored)?;
             }
             ApiRequest::Retry { id, .. }
             | ApiRequest::RetryWithDependents { id, .. }
@@ -87,7 +111,11 @@ where
                 *id = task.id.to_string();
             }
             ApiRequest::Output { id, .. } if role < Role::Operator => {
-                *id = self.own_task(rights, context, id).await?.id.to_string();
+                let task = self.visible_task(rights, context, id).await?;
+                if !self.viewer(rights).views(&task.spec) {
+                    self.check_owner(rights, &task)?;
+                }
+                *id = task.id.to_string();
             }
             ApiRequest::Acknowledge { id, said, .. } => {
                 if role < Role::Operator {
@@ -107,7 +135,7 @@ where
                 *id = self.visible_task(rights, context, id).await?.id.to_string();
             }
             ApiRequest::Jobs { name: Some(job), .. }
-                if role == Role::Denied && !rights.grants.may_approve(job.as_str()) =>
+                if role == Role::Denied && !rights.sees_job(job.as_str()) =>
             {
                 authorize::job(&self.permit(rights), job)?;
             }
@@ -116,8 +144,7 @@ where
             }
             ApiRequest::List { filter, .. } if role == Role::Denied => {
                 grants::check_list(self.who(), filter)?;
-                if let Some(job) = filter.job.as_ref().filter(|job| !rights.grants.may_approve(job.as_str()))
-                {
+                if let Some(job) = filter.job.as_ref().filter(|job| !rights.sees_job(job.as_str())) {
                     authorize::job(&self.permit(rights), job)?;
                 }
                 if let Some(run) = filter.run {
@@ -184,47 +211,60 @@ where
         task
     }
 
+    /// Returns the origin for the run `spec`, which repeats `run`.
+    async fn repeated_origin(
+        &self,
+        rights: &Rights,
+        context: Context,
+        run: proto::TaskId,
+        spec: &TaskSpec,
+    ) -> Result<Option<Box<Origin>>, ApiError> {
+        let repeated = self.visible_task(rights, context, &run.to_string()).await?.spec;
+        if repeated.rules().job != spec.rules().job {
+            return Err(ApiError::new(ApiErrorKind::Invalid, format!("task {run} is not a run of this job")));
+        }
+        Ok(repeated.origin.map(|origin| Box::new(Origin { backfill: true, ..*origin })))
+    }
+
     /// Returns the task with this ID or prefix if it belongs to the caller.
     async fn own_task(&self, rights: &Rights, context: Context, id: &str) -> Result<TaskView, ApiError> {
         let task = self.visible_task(rights, context, id).await?;
-        // An `approve` grant makes a run visible, but does not restore a `run` grant that its owner has lost.
+        self.check_owner(rights, &task).map(|()| task)
+    }
+
+    fn check_owner(&self, rights: &Rights, task: &TaskView) -> Result<(), ApiError> {
+        // A `view` or `approve` grant makes a run visible, but does not restore a `run` grant that its owner has lost.
         if rights.role == Role::Denied && grants::job_of(&task.spec).is_some_and(|job| !rights.may_run(job)) {
-            let message = format!("permission denied: {} can only view and approve this run", self.who());
+            let message =
+                format!("permission denied: {} has no run grant for the job of this run", self.who());
             return Err(ApiError::forbidden(message));
         }
         if !self.viewer(rights).owns(&task.spec) {
             return Err(self.not_yours(rights.role, &format!("task {}", task.id), &task.spec));
         }
-        Ok(task)
+        Ok(())
     }
 
+    /// Returns the task of a schedule that belongs to the caller.
     async fn own_schedule(
         &self,
         rights: &Rights,
         context: Context,
-        order: &ScheduleOrder,
-    ) -> Result<(), ApiError> {
-        let name = order.name().clone();
+        name: &ScheduleName,
+    ) -> Result<TaskSpec, ApiError> {
         let asked = ApiRequest::Schedule { via: Via::Client, name: name.clone() };
         let found = match self.ask(context, asked).await? {
             ApiResponse::Schedule(found) => found,
             _ => return Err(mixed_up()),
         };
         match found {
-            Ok(schedule) if self.viewer(rights).owns(&schedule.spec.task) => {
-                authorize::schedule_order(&self.permit(rights), order, &schedule.spec.task)
-            }
+            Ok(schedule) if self.viewer(rights).owns(&schedule.spec.task) => Ok(schedule.spec.task),
             Ok(_) if rights.role == Role::Denied => Err(ApiError::forbidden(format!(
                 "permission denied: schedule {name} does not belong to {}; use another name",
                 self.who()
             ))),
             Ok(schedule) => {
                 Err(self.not_yours(rights.role, &format!("schedule {name}"), &schedule.spec.task))
-            }
-            Err(error)
-                if error.kind == ApiErrorKind::NotFound && matches!(order, ScheduleOrder::Add { .. }) =>
-            {
-                Ok(())
             }
             Err(error) => Err(error),
         }
@@ -233,9 +273,13 @@ where
     fn not_yours(&self, role: Role, what: &str, spec: &TaskSpec) -> ApiError {
         let of = spec.owner.as_deref().map(|owner| format!(" belongs to {owner}"));
         let of = of.unwrap_or_else(|| " has no known owner".to_owned());
-        let may = if role == Role::Reader { "a reader" } else { "a submitter" };
+        let may = match role {
+            Role::Denied => "has no role",
+            Role::Reader => "is a reader",
+            _ => "is a submitter",
+        };
         ApiError::forbidden(format!(
-            "permission denied: {what}{of}, and {} is {may}; ask the owner or an operator",
+            "permission denied: {what}{of}, and {} {may}; ask the owner or an operator",
             self.who()
         ))
     }

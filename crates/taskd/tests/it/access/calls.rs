@@ -75,6 +75,14 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
             Operator,
         ),
         (ApiRequest::Schedule { via, name: "of-root".parse().unwrap() }, Reader),
+        (
+            ApiRequest::Backfill {
+                via,
+                name: "of-root".parse().unwrap(),
+                request: proto::backfill::BackfillRequest::Cancel,
+            },
+            Operator,
+        ),
         (ApiRequest::Schedules { via, after: None }, Reader),
         (ApiRequest::Jobs { via, name: None }, Reader),
         (ApiRequest::Run { via, id: id.clone(), query: RunQuery::default() }, Reader),

@@ -20,7 +20,7 @@ const ROLES: [&str; 4] = ["operator", "submitter", "reader", "none"];
 const GRANTS: [&str; 4] = ["none", "work", "submit", "run"];
 
 /// The requests that start a particular task, each with the name of its call.
-const REQUESTS: [(&str, Request); 12] = [
+const REQUESTS: [(&str, Request); 13] = [
     ("submit", Request::Submit),
     ("retry", Request::Retry),
     ("retry_with_dependents", Request::Retry),
@@ -33,6 +33,7 @@ const REQUESTS: [(&str, Request); 12] = [
     ("schedule_order", Request::AddSchedule),
     ("schedule_order", Request::Resume),
     ("schedule_order", Request::Trigger),
+    ("backfill", Request::Backfill),
 ];
 
 /// The calls that can start tasks, scripts or deliveries of any owner, and that no grant permits.
@@ -58,6 +59,7 @@ enum Request {
     AddSchedule,
     Resume,
     Trigger,
+    Backfill,
 }
 
 /// Returns each kind of task, and whether a caller with this role and grant can submit it.
@@ -141,7 +143,9 @@ impl Case {
                 !has_only_run_grant
             }
             _ if spec.to_string().len() > proto::schedule::ScheduleSpec::PAYLOAD_BYTES_MAX => return None,
-            Request::AddSchedule | Request::Resume | Request::Trigger => !has_only_run_grant,
+            Request::AddSchedule | Request::Resume | Request::Trigger | Request::Backfill => {
+                !has_only_run_grant
+            }
         };
         Some(Self { call, request, spec, id, dependency, starts: can_submit && is_supported })
     }
@@ -167,7 +171,7 @@ impl Case {
                 ("cancel", json!({ "id": self.dependency })),
                 ("submit", self.submission()),
             ],
-            Request::Resume | Request::Trigger => {
+            Request::Resume | Request::Trigger | Request::Backfill => {
                 vec![
                     ("schedule_order", self.schedule()),
                     ("schedule_order", json!({ "order": { "pause": self.id } })),
@@ -213,6 +217,10 @@ impl Case {
             Request::AddSchedule => self.schedule(),
             Request::Resume => json!({ "order": { "resume": self.id } }),
             Request::Trigger => json!({ "order": { "trigger": { "name": self.id, "task": self.id } } }),
+            Request::Backfill => {
+                let range = json!({ "id": self.id, "from": "2020-01-01", "to": "2020-01-01", "parallel": 1, "dry_run": false });
+                json!({ "name": self.id, "request": { "start": range } })
+            }
         };
         let response = caller.send(self.call, arguments).await.to_string();
         let is_reported =
@@ -227,6 +235,9 @@ impl Case {
     async fn has_started(&self, operator: &Raw) -> bool {
         if matches!(self.request, Request::AddSchedule | Request::Resume) {
             return operator.send("schedule", json!({ "name": self.id })).await["Ok"]["paused"] == false;
+        }
+        if self.request == Request::Backfill {
+            return operator.send("schedule", json!({ "name": self.id })).await["Ok"]["backfill"].is_object();
         }
         let task = operator.send("show", json!({ "id": self.id })).await;
         // A retry records the previous final state as a step.
@@ -371,7 +382,10 @@ async fn current_rights_decide_every_request_that_causes_execution() {
 #[ignore = "long: repeats the table with the binary of release 0.3.0"]
 async fn current_rights_decide_under_a_leader_of_release_3() {
     let release = Release::all().into_iter().find(|release| release.name() == "3").unwrap();
-    let known: Vec<_> = REQUESTS.into_iter().filter(|(_, request)| *request != Request::Group).collect();
+    let known: Vec<_> = REQUESTS
+        .into_iter()
+        .filter(|(_, request)| ![Request::Group, Request::Backfill].contains(request))
+        .collect();
     check_table(&release.program(), &known).await;
 }
 

@@ -112,6 +112,7 @@ impl Api for Fake {
                     result: None,
                     error: None,
                     run_started_ms: None,
+                    params: Default::default(),
                     acknowledged: None,
                     archived: false,
                 };
@@ -376,6 +377,16 @@ impl Api for Fake {
         _: proto::gate::Signal,
     ) -> Result<proto::gate::SignalReceipt, ApiError> {
         Err(ApiError::new(ApiErrorKind::NotFound, format!("run {id} not found")))
+    }
+
+    async fn backfill(
+        self,
+        _: Context,
+        _: Via,
+        name: ScheduleName,
+        _: proto::backfill::BackfillRequest,
+    ) -> Result<proto::backfill::BackfillPlan, ApiError> {
+        Err(ApiError::new(ApiErrorKind::NotFound, format!("schedule {name} not found")))
     }
 
     async fn adopt_archive(self, _: Context, _: Via, _: ClusterId) -> Result<(), ApiError> {

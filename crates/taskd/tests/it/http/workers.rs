@@ -329,3 +329,47 @@ async fn grants_permit_only_their_kinds_and_no_commands() {
     .await;
     assert_eq!(ops.ask(&format!("POST /v1/tasks/{failed}/retry"), Value::Null).await.status, 403);
 }
+
+#[tokio::test]
+async fn a_relay_reads_the_backlog_of_its_own_kinds_and_is_not_a_worker() {
+    let dir = tempfile::tempdir().unwrap();
+    let (shop, worker, ops) = tokio::join!(
+        token(&["shop", "--submit", "shop.*"]),
+        token(&["worker", "--work", "shop.*"]),
+        token(&["ops"])
+    );
+    let access = dir.path().join("access.toml");
+    std::fs::write(&access, format!("operator = ['user:*', 'token:ops']\n{}{}{}", shop.1, worker.1, ops.1))
+        .unwrap();
+    let address = free_addresses(1).remove(0);
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &address);
+        config.set_quoted("access.file", &access);
+    })
+    .await;
+    let [shop, worker, ops] = [&shop, &worker, &ops].map(|(token, _)| Caller(&address, Some(token)));
+    shop.submit(charge()).await;
+    shop.submit(json!({ "kind": "shop.charge", "worker": true, "delay": "1h" })).await;
+    ops.submit(json!({ "kind": "mail.send", "worker": true })).await;
+
+    let kinds = ["shop.charge", "shop.idle", "shop.not valid", "mail.send"];
+    let relay = json!({ "outbox": "db\"/shop\n", "lag_ms": 1_500, "invalid": 3, "kinds": kinds });
+    let request = |seq: u64, kinds: &[&str], relay: &Value| json!({ "seq": seq, "name": "relay", "kinds": kinds, "slots": 0, "relay": relay });
+    let synced = shop.ask(SYNC, request(1, &[], &relay)).await;
+    assert_eq!(synced.json()["backlog"], json!({ "shop.charge": 2, "shop.idle": 0 }), "{synced:?}");
+    assert_eq!(worker.ask(SYNC, request(2, &[], &relay)).await.status, 403);
+    assert_eq!(shop.ask(SYNC, request(3, &["shop.charge"], &relay)).await.status, 400);
+    assert_eq!(shop.ask(SYNC, request(4, &[], &Value::Null)).await.status, 403);
+
+    assert_eq!(shop.ask(SYNC, request(5, &[], &relay)).await.status, 200);
+    let list = ops.get("/v1/workers").await.json();
+    assert_eq!(
+        (&list["total"], &list["workers"], &list["relays"][0]["invalid"]),
+        (&json!(0), &json!([]), &json!(3))
+    );
+    let metrics = ops.get("/metrics").await.body;
+    assert!(metrics.contains(r#"taskd_relay_lag_seconds{outbox="db\"/shop"} 1.5"#), "{metrics}");
+    assert_eq!(shop.ask(SYNC, request(6, &[], &relay)).await.status, 200);
+    let listed = cluster.cli(&["worker", "list"]).await.stdout;
+    assert!(listed.contains("no workers are connected") && listed.contains("db\"/shop"), "{listed}");
+}

@@ -2,11 +2,13 @@
 
 mod access;
 mod all_nodes;
+mod backfill;
 mod details;
 mod examples;
 mod gates;
 mod notifications;
 mod runs;
+mod teams;
 
 /// Returns the words of the table row whose first cell is `name`.
 fn row<'a>(table: &'a str, name: &str) -> Vec<&'a str> {
