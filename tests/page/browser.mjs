@@ -24,10 +24,10 @@ export async function open() {
     /** The address of a scene; a node has only one. */
     at: (scene) => (real ? TASKD_PAGE.replace(/\/*$/, "/") : `${mock.url}/${scene}/`),
     /** A page at `url`, with everything that went wrong in `page.wrong`, and every error on the console in `page.consoleErrors`. */
-    async page(url, options = {}) {
+    async page(url, { token = TASKD_PAGE_TOKEN, ...options } = {}) {
       const context = await browser.newContext({ viewport: { width: 1400, height: 900 }, ...options });
       context.setDefaultTimeout(10_000);
-      if (TASKD_PAGE_TOKEN) await context.request.post(new URL("v1/login", url).href, { data: { token: TASKD_PAGE_TOKEN } });
+      if (token) await context.request.post(new URL("v1/login", url).href, { data: { token } });
       const page = await context.newPage();
       page.wrong = [];
       page.on("pageerror", (error) => page.wrong.push(String(error.stack)));

@@ -52,6 +52,9 @@ export async function post(path, body = {}) {
   return response.status === 204 ? null : response.json();
 }
 
+/** Sends a DELETE request. */
+export const remove = async (path) => (await ask(path, { method: "DELETE" }, 3 * PATIENCE)).json();
+
 /** The output of an attempt as a stream of text. An interrupted connection is resumed at the last position received. `onStart` is
  * called with the offset of the first byte. */
 export async function stream(path, query, signal, onStart) {

@@ -112,7 +112,7 @@ const heard = {
     if (s.run && !isFinal(s.run.task.state) && change.what === "task") want("run");
     if (["jobs", "job"].includes(s.view) && showsRun(change.task)) want(s.view);
     if (s.view === "vip" && change.what === "vip") want("vip");
-    if (s.view === "schedule" && (change.what === "schedule" || change.state === "succeeded")) want("schedule");
+    if (s.view === "schedule" && (change.what === "schedule" || isFinal(change.state))) want("schedule");
     draw();
   },
   reset: () => want(...all()),
@@ -145,7 +145,7 @@ function refreshInterval() {
   const state = s.view === "task" ? s.task?.view.state : undefined;
   if (s.view === "trends" ? !s.trends?.failure : s.task?.view.archived && led()) return ARCHIVE_REFRESH;
   if (delegated()) return !led() || (state && !isFinal(state)) ? 1_000 : 3_000;
-  return ["workers", "job"].includes(s.view) || state === "running" ? 3_000 : REFRESH;
+  return ["workers", "job"].includes(s.view) || state === "running" || (s.schedule?.backfill && !s.schedule.backfill.finished_ms) ? 3_000 : REFRESH;
 }
 
 draw();

@@ -36,7 +36,7 @@ export async function listTasks(query, optional, signal) {
 
 /** Returns true if a later run of a failed task's schedule has succeeded. */
 export function hasRecovered({ spec, finished_ms }) {
-  const recent = spec.origin && s.schedules?.find(({ name }) => name === spec.origin.schedule)?.recent;
+  const recent = spec.origin && !spec.origin.backfill && s.schedules?.find(({ name }) => name === spec.origin.schedule)?.recent;
   return Boolean(recent?.some(({ state, at_ms }) => state === "succeeded" && at_ms >= finished_ms));
 }
 

@@ -9,7 +9,7 @@ import { repeat } from "./vendor/directives/repeat.js";
 
 /** Returns a random task ID. Unlike `crypto.randomUUID`, this also works without HTTPS.
  * @type {() => string} */
-const newId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+export const newId = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
 /** @type {(param: Param) => string} */
 const fieldId = ({ name }) => `param-${name}`;
@@ -46,13 +46,14 @@ async function submit(event, job) {
   const data = new FormData(event.target);
   const params = Object.fromEntries(job.params.map((param) => [param.name, valueOf(param, data)]));
   // Submitting the same values again reuses the ID, so a request whose response was lost cannot start a second run.
-  const values = JSON.stringify(params);
+  const repeats = data.get("repeats") ?? undefined;
+  const values = JSON.stringify([params, repeats]);
   if (values !== form.values) Object.assign(form, { values, id: newId() });
   Object.assign(form, { busy: true, problem: "", invalid: "" });
   drawNow();
   try {
     /** @type {{ id: string }} */
-    const { id } = await post(`jobs/${part(job.name)}/runs`, { id: form.id, params });
+    const { id } = await post(`jobs/${part(job.name)}/runs`, { id: form.id, params, repeats });
     if (s.form === form) location.hash = toTask(id);
   } catch (error) {
     const { status, message } = /** @type {Problem} */ (error);
@@ -112,6 +113,12 @@ function field(param, form) {
   </div>`;
 }
 
+/** @type {(run: RepeatedRun) => Html} */
+const repetition = ({ id, tick_ms }) => html`<div class="field">
+  <label><input type="checkbox" name="repeats" value=${id} checked aria-describedby="repeats-hint" /> Keep the scheduled time</label>
+  <p id="repeats-hint" class="dim"><code>TASKD_TICK</code> is ${new Date(tick_ms).toISOString().replace(".000", "")}, as in the earlier run.</p>
+</div>`;
+
 /** Replaces the form for a caller who cannot start the job. The server hides defaults and choices from such a caller.
  * @type {(job: JobView) => Html} */
 const readOnly = ({ params }) => html`<div class="parameters">
@@ -122,7 +129,8 @@ const readOnly = ({ params }) => html`<div class="parameters">
 /** @type {(job: JobView) => Html} */
 export function runForm(job) {
   if (!canStart(job.name)) return readOnly(job);
-  const form = (s.form ??= { initial: s.draft?.job === job.name ? s.draft.params : {}, busy: false, problem: "", invalid: "" });
+  const draft = s.draft?.job === job.name ? s.draft : null;
+  const form = (s.form ??= { initial: draft?.params ?? {}, repeats: draft?.repeats, busy: false, problem: "", invalid: "" });
   s.draft = null;
   const why = may(undefined, job.name);
   /** @param {On<HTMLFormElement>} event */
@@ -130,6 +138,7 @@ export function runForm(job) {
   return html`<form class="run-form" autocomplete="off" aria-labelledby="form-title" @submit=${onSubmit}>
     <h2 id="form-title">New run</h2>
     ${job.params.length > 0 ? repeat(job.params, ({ name }) => name, (param) => field(param, form)) : html`<p class="dim">This job has no parameters.</p>`}
+    ${form.repeats ? repetition(form.repeats) : nothing}
     ${form.problem && !form.invalid ? problem(form) : nothing}
     <button class="primary" aria-disabled=${why || form.busy ? "true" : nothing} title=${why || nothing}>${form.busy ? "Starting…" : "Start run"}</button>
   </form>`;

@@ -1,13 +1,14 @@
 // Jobs: the list of all jobs, and one job with its run form, its steps and its recent runs.
 import { get, now, part } from "./api.js";
 import { reads, want } from "./cluster.js";
+import { quote } from "./command.js";
 import { runForm } from "./form.js";
 import { count, duration, plural, span, when } from "./format.js";
 import { fanOut, graph, role } from "./graph.js";
-import { archiveLinks, bar, factList, head, loading, named, nothing as empty, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
+import { archiveLinks, bar, factList, head, loading, named, nothing as empty, paramList, some, toJob, toSchedule, toTask, toTasks, toView } from "./parts.js";
 import { history, schedules } from "./schedules.js";
 import { BAD, state } from "./states.js";
-import { delegated, s } from "./store.js";
+import { delegated, granted, jobGrants, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
 
@@ -67,20 +68,40 @@ export function jobs() {
   if (!s.jobs) return loading("The jobs");
   return html`<h1 class="unseen">Jobs</h1>
     ${s.jobs.failure ? empty(named(s.jobs.failure.message)) : s.jobs.jobs.length > 0 ? table(s.jobs.jobs) : none()}
-    ${schedules()}`;
+    ${schedules(({ name, spec }) => matches(name, spec.task.rules?.job))}`;
 }
+
+/** Returns true if the texts together contain every word of the search.
+ * @type {(...texts: (string | null | undefined)[]) => boolean} */
+function matches(...texts) {
+  const text = texts.join(" ").toLowerCase();
+  return (s.filter.q ?? "").toLowerCase().split(/\s+/).every((word) => text.includes(word));
+}
+
+/** @param {On<HTMLInputElement>} event */
+const onSearch = (event) => location.replace(toView("jobs", { q: event.target.value }));
 
 /** @type {() => Html} */
 const none = () => (delegated()
-  ? empty("No jobs are available to you.", `You can run jobs that match ${s.me?.run?.join(", ")}, but none is defined.`)
+  ? empty("No jobs are available to you.", `You can ${jobGrants().join(" and ")}, but no such job is defined.`)
   : empty("No jobs are defined.", html`To define one, add a <code>[job.NAME]</code> table to the cluster configuration and run <code>taskd config apply</code>.`));
 
 /** @type {(all: JobView[]) => Html} */
 function table(all) {
-  const [shown, more] = some("jobs", all, ({ recent }) => BAD.includes(recent[0]?.state));
+  const found = all.filter((one) => matches(one.name, one.description, ...one.schedules, ...one.steps.map(({ name }) => name)));
+  const [shown, more] = some("jobs", found, ({ recent }) => BAD.includes(recent[0]?.state));
+  // Rendering must not replace the text while the user is typing it.
+  const field = /** @type {HTMLInputElement | null} */ (document.querySelector("#job-search:focus"));
   return html`<section>
-    <h2>Jobs</h2>
-    <table class="jobs">
+    <div class="heading">
+      <h2>Jobs</h2>
+      <span class="search" role="search">
+        <input id="job-search" type="search" .value=${field?.value ?? s.filter.q ?? ""} @input=${onSearch} placeholder="Name, description or step" aria-label="Search jobs"
+          autocomplete="off" spellcheck="false" /><kbd class="wide">/</kbd>
+      </span>
+    </div>
+    ${found.length === 0 ? html`<p class="dim" role="status">No matching jobs.</p>` : nothing}
+    <table class="jobs" ?hidden=${found.length === 0}>
       ${head(["Job"], ["Last run"], ["Started", "wide"], ["Duration", "number"], ["History", "wide"], ["Schedules", "wide"])}
       <tbody>${repeat(shown, ({ name }) => name, row)}</tbody>
     </table>
@@ -93,7 +114,7 @@ function row({ name, description, schedules: names, recent }) {
   const [last] = recent;
   return html`<tr>
     <th scope="row"><a class="open" href=${toJob(name)}>${name}</a>${description ? html`<span class="clamp dim">${named(description)}</span>` : nothing}</th>
-    <td>${last ? html`<a href=${toTask(last.id)}>${state(last.state)}</a>` : state("never", delegated() ? "no runs" : "never run")}</td>
+    <td>${last ? html`<a href=${toTask(last.id)}>${state(last.state)}</a>${paramList(last.params)}` : state("never", delegated() ? "no runs" : "never run")}</td>
     <td class="wide dim">${last ? when(last.started_ms ?? last.submitted_ms, now()) : nothing}</td>
     <td class="number">${last ? duration(last, now()) : nothing}</td>
     <td class="wide">${history(recent.map((run) => ({ state: run.state, took_ms: took(run) })).reverse())}</td>
@@ -116,8 +137,9 @@ export function job() {
       <section>${runForm(s.job)}</section>
       <div>
         <section class="steps"><h2>${plural(steps.length, "step")}</h2> ${graph(steps, describe)}</section>
+        ${commandList(s.job)}
         <section>
-          <h2>${delegated() ? "Your recent runs" : "Recent runs"} ${delegated() || recent.length === 0 ? nothing : html`<a class="raw" href=${toTasks({ job: name })}>View all</a>`}</h2>
+          <h2>${delegated() && !granted(name, "view") ? "Your recent runs" : "Recent runs"} ${delegated() || recent.length === 0 ? nothing : html`<a class="raw" href=${toTasks({ job: name })}>View all</a>`}</h2>
           ${recent.length > 0 ? runs(recent) : html`<p class="dim">No runs yet.</p>`}
         </section>
         ${factList([["Schedules", names.length > 0 && scheduleLinks(names)], ["Next run", nextRun(name)], ["Timeout", timeout_ms && span(timeout_ms)]])}
@@ -126,14 +148,27 @@ export function job() {
   </article>`;
 }
 
+/** The server includes the commands only for operators.
+ * @type {(job: JobView) => Html} */
+function commandList({ steps, commands = {} }) {
+  const all = steps.filter(({ name }) => Object.hasOwn(commands, name));
+  if (all.length === 0) return nothing;
+  const [shown, more] = some("commands", all, () => false);
+  return html`<section class="parameters commands"><h2>Commands</h2>
+    ${factList(shown.map(({ name }) => [name, html`<code>${named(quote(commands[name]))}</code>`]))} ${more}
+  </section>`;
+}
+
 /** @type {(recent: RunSummary[]) => Html} */
 function runs(recent) {
   const longest = Math.max(1, ...recent.map(took));
+  const hasParams = recent.some(({ params }) => params);
   return html`<table class="bars recent">
-    ${head(["Run"], ["State"], ["Started by", "wide"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
+    ${head(["Run"], ["State"], ...(hasParams ? [["Parameters", "given"]] : []), ["Started by", "wide"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
     <tbody>${repeat(recent, ({ id }) => id, (run) => html`<tr>
       <td><a class="open" href=${toTask(run.id)}>${when(run.submitted_ms, now())}</a></td>
       <td>${state(run.state)}</td>
+      ${hasParams ? html`<td class="given">${paramList(run.params)}</td>` : nothing}
       <td class="wide dim">${run.owner ? named(run.owner) : nothing}</td>
       <td class="number">${duration(run, now())}</td>
       <td class="bar">${run.started_ms ? bar(0, (100 * took(run)) / longest, BAD.includes(run.state)) : nothing}</td>

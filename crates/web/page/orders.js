@@ -6,7 +6,7 @@ import { count, isRun, plural, title } from "./format.js";
 import { named, toJob, toTask } from "./parts.js";
 import { able, filter, found, mark, renew, searchFurther, unmark } from "./rows.js";
 import { CAN } from "./states.js";
-import { delegated, draw, drawNow, may, s } from "./store.js";
+import { delegated, draw, drawNow, jobGrants, may, s } from "./store.js";
 import { html, nothing, render } from "./vendor/lit-html.js";
 
 const NEWS_MS = 8_000;
@@ -201,7 +201,7 @@ export function login(why = "") {
     enter(dialog);
   };
   const show = (problem) => render(html`<h2 id="login-title">Log in</h2>
-    ${s.me ? html`<p>Authenticated as <b>${s.me.who}</b> (${delegated() ? `can run ${s.me.run.join(", ")}` : s.me.role}).${s.me.who === "user:root" ? " Root has read-only access over HTTP because proxies often run as root." : ""}</p>` : nothing}
+    ${s.me ? html`<p>Authenticated as <b>${s.me.who}</b> (${delegated() ? `can ${jobGrants().join("; ")}` : s.me.role}).${s.me.who === "user:root" ? " Root has read-only access over HTTP because proxies often run as root." : ""}</p>` : nothing}
     ${why ? html`<p>${why[0].toUpperCase()}${why.slice(1)}.</p>` : nothing}
     <form @submit=${submit}>
       <input name="username" autocomplete="username" value="taskd" hidden />
@@ -258,7 +258,8 @@ export const orders = {
   cancel: (id) => attempt(() => change("cancel", id), jobOf(id)),
   acknowledge: (id) => attempt(() => acknowledge(id), jobOf(id)),
   runAgain(job) {
-    s.draft = { job, params: s.run?.params ?? {} };
+    const { id, spec } = s.task.view;
+    s.draft = { job, params: s.run?.params ?? {}, repeats: spec.origin && { id, tick_ms: spec.origin.tick_ms } };
     location.hash = toJob(job);
   },
   resume: () => attempt(async () => {

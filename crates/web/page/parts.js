@@ -18,6 +18,12 @@ export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`
 /** What people named: it cannot turn the words around it, whatever direction it is written in. */
 export const named = (text) => html`<bdi>${text}</bdi>`;
 
+/** The parameters of a run on one line, for lists. */
+export const paramList = (params = {}) => {
+  const text = Object.entries(params).map((pair) => pair.join("=")).join(" ");
+  return text ? html`<span class="params dim" title=${text}>${named(text)}</span>` : none;
+};
+
 /** Column heads: `["Last seen", "wide number"]` is a name and its classes. */
 export const head = (...columns) =>
   html`<thead><tr>${columns.map(([name, kind = ""]) => html`<th scope="col" class=${kind}>${name}</th>`)}</tr></thead>`;

@@ -29,8 +29,8 @@ export const found = {
 };
 
 /** What a row shows; the whole task would fill the memory at a hundred thousand rows. */
-const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note, run_started_ms, acknowledged, archived }) => ({
-  id, state, submitted_ms, finished_ms, progress, archived,
+const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note, run_started_ms, acknowledged, archived, params }) => ({
+  id, state, submitted_ms, finished_ms, progress, archived, params,
   title: title(spec, id),
   owner: spec.owner,
   job: spec.rules?.job,

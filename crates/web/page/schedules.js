@@ -1,5 +1,6 @@
 // Schedules: all of them with their last and next run, and one with its history.
 import { get, now, part } from "./api.js";
+import { backfillSection } from "./backfill.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
 import { count, plural, span, when } from "./format.js";
@@ -31,9 +32,10 @@ function stands(schedule) {
   return last_state ? state(last_state) : state("never", last.end.overlapped ? "skipped" : "purged");
 }
 
-export function schedules() {
-  if (!s.schedules?.length) return nothing;
-  const [shown, more] = some("schedules", s.schedules, (one) => BAD.includes(became(one)) || one.trouble);
+export function schedules(matches = () => true) {
+  const all = (s.schedules ?? []).filter(matches);
+  if (all.length === 0) return nothing;
+  const [shown, more] = some("schedules", all, (one) => BAD.includes(became(one)) || one.trouble);
   return html`<section>
     <h2>Schedules</h2>
     <table>
@@ -48,7 +50,7 @@ function row(schedule) {
   const at = after(schedule)?.at_ms ?? schedule.last?.at_ms;
   const job = schedule.spec.task.rules?.job;
   return html`<tr>
-    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}</th>
+    <th scope="row"><a class="open" href=${toSchedule(schedule.name)}>${schedule.name}</a>${job ? html` <a class="dim job" href=${toJob(job)}>job ${job}</a>` : nothing}${schedule.backfill ? html` <span class="tag">backfill</span>` : nothing}</th>
     <td>${stands(schedule)}</td>
     <td class="wide dim">${at ? when(at, now()) : nothing}</td>
     <td class="wide">${history(schedule.recent)}</td>
@@ -82,17 +84,19 @@ export function schedule() {
   if (s.schedule.missing) return empty(`Schedule ${s.filter.name} not found.`, html`<a href="#">All schedules</a>`);
   const { name, spec, paused, trouble, next_ms, runs = [], counts, created_ms } = s.schedule;
   const longest = Math.max(1, ...runs.map(took));
+  const isReboot = /^\s*@reboot/i.test(spec.cron);
   const run = command(spec.task);
   const job = spec.task.rules?.job;
   return html`<article>
     <header>
       <h1 tabindex="-1"><small>Schedule</small> ${name}</h1> ${stands(s.schedule)}
-      <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
+      <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${isReboot ? nothing : order("backfill", name, "Backfill…", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
-    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : /^\s*@reboot/i.test(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
+    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : isReboot ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
+    ${backfillSection(s.schedule)}
     <div class="columns">
       <section>
-        ${runs.length === 0 ? html`<p class="dim">No runs have finished yet.</p>` : html`<table class="bars">
+        ${runs.length === 0 ? html`<p class="dim">No ${s.schedule.backfill ? "regular " : ""}runs have finished yet.</p>` : html`<table class="bars">
           ${head(["Run"], ["State"], ["Details"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
           <tbody>${runs.map((run) => html`<tr>
             <td><a class="open" href=${toTask(run.task)}>${when(run.tick_ms, now())}</a></td>

@@ -24,7 +24,7 @@ export const s = {
   jobs: null,
   job: null,
   form: null, // the state of the job's run form
-  draft: null, // the job and the parameters with which the next run form is filled
+  draft: null, // the job, the parameters and the scheduled run with which the next run form is filled
   run: null, // the steps of the task, if it is a run
   step: null, // the page of items and the task that are shown for the selected step
   outputQuery: "", // the text that is searched for in the output
@@ -36,11 +36,14 @@ export const s = {
 /** True while the cluster has a leader that answers, without which nothing can be ordered. */
 export const led = () => !s.lost && !s.unavailable && s.status?.health !== "no_leader";
 
-/** True if the caller has a `run` grant and no role. Such a caller can access only its jobs and its own runs. */
-export const delegated = () => s.me?.role === "denied" && s.me.run?.length > 0;
+/** Returns the caller's grants for jobs, each as a phrase such as "run backup, db-*". */
+export const jobGrants = () => ["run", "view"].filter((grant) => s.me?.[grant]?.length > 0).map((grant) => `${grant} ${s.me[grant].join(", ")}`);
 
-/** True if the caller's `run` grant covers the job. */
-const granted = (job) => (s.me?.run ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
+/** True if the caller has grants for jobs and no role. Such a caller can access only these jobs and their runs. */
+export const delegated = () => s.me?.role === "denied" && jobGrants().length > 0;
+
+/** True if a grant of the caller covers the job. */
+export const granted = (job, grant = "run") => (s.me?.[grant] ?? []).some((pattern) => (pattern.endsWith("*") ? job.startsWith(pattern.slice(0, -1)) : job === pattern));
 
 const BY_LEADER = ["nodes", "schedules", "failed", "tasks", "task", "schedule", "workers", "jobs", "job", "trends"];
 

@@ -3,9 +3,10 @@ import { get, now } from "./api.js";
 import { chosen, outcome, result, tries } from "./attempts.js";
 import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
-import { clock, duration, isRun, plural, span, title, when } from "./format.js";
+import { clock, duration, isRun, moment, plural, span, title, when } from "./format.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
+import { operatorActions } from "./resume.js";
 import { parameters, steps } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
 import { stepPanel, stepTask } from "./step.js";
@@ -56,8 +57,10 @@ function actions(view) {
     ${step ? html`<a class="button" href=${toStep(step)}>View run</a>` : nothing}
     ${live && CAN.retry.includes(view.state) && !step ? retry(view) : nothing}
     ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
+    ${operatorActions(view)}
     ${live && BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
     ${job && view.finished_ms && canStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
+    ${!job && view.finished_ms && spec.origin && !spec.origin.triggered ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
 }
 
@@ -99,7 +102,8 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
     ["Command", run && html`<code>${quote(run.argv)}</code>`],
     ["Payload", payload && html`<code>${payload.slice(0, 2_000)}</code>`],
     ["Kind", !job && `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`],
-    ["Schedule", origin && html`${delegated() ? origin.schedule : html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>`}${origin.triggered ? ", triggered manually" : ""}`],
+    ["Schedule", origin && html`${delegated() ? origin.schedule : html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>`}${origin.backfill ? ", backfill" : origin.triggered ? ", triggered manually" : ""}`],
+    ["Scheduled for", origin?.backfill && moment(origin.tick_ms)],
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Duration", duration({ started_ms: run_started_ms, finished_ms }, now())],
     ["Resumed", s.run?.round > 0 && plural(s.run.round, "time")],

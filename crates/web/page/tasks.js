@@ -3,7 +3,7 @@ import { now } from "./api.js";
 import { hasNewFilters } from "./cluster.js";
 import { dateFields } from "./dates.js";
 import { clock, count, moment, plural, span, when } from "./format.js";
-import { archivedTag, named, nothing as empty, noTask, order, progress, toHistory, toTask, toTasks } from "./parts.js";
+import { archivedTag, named, nothing as empty, noTask, order, paramList, progress, toHistory, toTask, toTasks } from "./parts.js";
 import { able, found, isHistory, isSuspended, need, selectsSteps } from "./rows.js";
 import { BAD, isFinal, state } from "./states.js";
 import { draw, s } from "./store.js";
@@ -145,7 +145,7 @@ const row = (first) => (task, at) => {
   return html`<tr data-id=${id} aria-rowindex=${first + at + 2} class=${on ? "on" : ""}>
     <td>${task.archived ? nothing : html`<input type="checkbox" data-do="mark" value=${id} aria-label="Select ${task.title}" .checked=${on} />`}</td>
     <td>${state(task.state)}</td>
-    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${named(task.title)}</a>${task.archived ? archivedTag : nothing}</span></td>
+    <td><span class="title"><a class="open" href=${toTask(id)} title=${id}>${named(task.title)}</a>${paramList(task.params)}${task.archived ? archivedTag : nothing}</span></td>
     <td class="wide">${task.node ?? nothing}</td>
     <td class="wide number">${task.tries || nothing}</td>
     <td class="number">${isHistory() ? finished_ms && moment(finished_ms) : when(task.submitted_ms, now())}</td>

@@ -1,4 +1,4 @@
-// The Workers view: the backlog of each kind, the failures, and the connected workers.
+// The Workers view: the backlog of each kind, the failures, the connected workers and the outbox relays.
 import { get, now, part, post } from "./api.js";
 import { reads } from "./cluster.js";
 import { failures, readFailures } from "./failures.js";
@@ -10,6 +10,8 @@ import { state } from "./states.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
+
+const LAG_HIGH = 60_000;
 
 reads("workers", async () => {
   s.workers = await get("workers");
@@ -37,6 +39,7 @@ export function workers() {
     ${kinds.length > 0 ? backlog(kinds) : nothing}
     ${failures()}
     ${total > 0 ? sessions(s.workers) : empty("No workers are connected.", "Workers run the functions of an application as tasks. Their tasks wait until one connects.")}
+    ${relays(s.workers.relays ?? [])}
     ${typeof oldest_result_ms === "number" ? html`<section><p class="dim">The oldest retained result is ${span(oldest_result_ms)} old.</p></section>` : nothing}`;
 }
 
@@ -97,5 +100,25 @@ function sessions({ workers: all, total }) {
     </table>
     ${more}
     ${total > all.length ? html`<p class="dim">Showing ${count(all.length)} of ${count(total)} workers.</p>` : nothing}
+  </section>`;
+}
+
+/** @type {(all: RelayView[]) => Html} */
+function relays(all) {
+  if (all.length === 0) return nothing;
+  const [shown, more] = some("relays", all, ({ invalid, lag_ms }) => invalid > 0 || lag_ms >= LAG_HIGH);
+  return html`<section>
+    <h2>Outbox relays</h2>
+    <table class="workers relays">
+      ${head(["Outbox"], ["Relay", "wide"], ["Lag", "number"], ["Invalid rows", "number"], ["Last seen", "wide number"])}
+      <tbody>${repeat(shown, ({ worker }) => worker, (one) => html`<tr>
+        <th scope="row"><div>${named(one.outbox)}</div></th>
+        <td class="wide dim">${one.worker}</td>
+        <td class="number">${one.lag_ms >= LAG_HIGH ? state("missed", span(one.lag_ms)) : span(one.lag_ms)}</td>
+        <td class="number">${one.invalid > 0 ? state("failed", count(one.invalid)) : "0"}</td>
+        <td class="wide number dim">${span(one.last_seen_ms + now() - (s.known.workers ?? now()))} ago</td>
+      </tr>`)}</tbody>
+    </table>
+    ${more}
   </section>`;
 }

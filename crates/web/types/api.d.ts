@@ -34,6 +34,7 @@ interface Attempt {
 }
 
 interface TaskSpec {
+  origin?: { schedule: string; tick_ms: number } | null;
   owner?: string | null;
   rules?: { job?: string | null; worker?: boolean; step?: { node?: string | null } | null } | null;
 }
@@ -45,6 +46,8 @@ interface TaskView {
   attempts: Attempt[];
   submitted_ms: number;
   run_started_ms?: number | null;
+  params?: Record<string, string>;
+  archived?: boolean;
   finished_ms?: number | null;
   note?: string | null;
   progress?: Progress | null;
@@ -63,8 +66,36 @@ interface Why {
 }
 
 interface ScheduleView {
-  spec: { task: TaskSpec };
+  name: string;
+  spec: { task: TaskSpec; zone: string };
   next_ms: number[];
+  backfill?: Backfill;
+}
+
+interface Backfill {
+  first_ms: number;
+  last_ms: number;
+  parallel: number;
+  total: number;
+  active: number;
+  succeeded: number;
+  failed: number;
+  failed_ms?: number[];
+  cancelled: boolean;
+  finished_ms?: number;
+  problem?: string;
+}
+
+interface BackfillPlan {
+  backfill: Backfill;
+  zone: string;
+  ticks_ms?: number[];
+}
+
+interface ResumePlan {
+  cleanups: string[];
+  steps: { name: string; action: string; changed: boolean }[];
+  outdated: boolean;
 }
 
 interface Param {
@@ -93,6 +124,7 @@ interface RunSummary extends Timed {
   id: string;
   owner?: string | null;
   submitted_ms: number;
+  params?: Record<string, string>;
 }
 
 interface JobView {
@@ -102,6 +134,7 @@ interface JobView {
   steps: StepOutline[];
   schedules: string[];
   recent: RunSummary[];
+  commands?: Record<string, string[]>;
   timeout_ms?: number | null;
 }
 
@@ -218,7 +251,16 @@ interface WorkerView {
   last_seen_ms: number;
 }
 
+interface RelayView {
+  worker: string;
+  outbox: string;
+  lag_ms: number;
+  invalid: number;
+  last_seen_ms: number;
+}
+
 interface WorkerList {
+  relays?: RelayView[];
   kinds: KindView[];
   workers: WorkerView[];
   total: number;

@@ -13,6 +13,7 @@ declare module "*/api.js" {
   export function now(): number;
   export function get<T>(path: string, query?: Query): Promise<T>;
   export function post<T>(path: string, body?: object): Promise<T>;
+  export function remove(path: string): Promise<unknown>;
   export function part(name: string): string;
 }
 
@@ -21,6 +22,10 @@ declare module "*/cluster.js" {
   export function reads(name: string, read: () => Promise<unknown>): void;
   export function want(...names: string[]): void;
   export function seek(...names: string[]): void;
+}
+
+declare module "*/command.js" {
+  export function quote(argv: string[]): string;
 }
 
 declare module "*/format.js" {
@@ -64,6 +69,7 @@ declare module "*/parts.js" {
   export function named(text: string | number | undefined): Html;
   export function nothing(why: string | Html, more?: string | Html): Html;
   export function order(action: string, value: string, label: string, owner?: string | null): Html;
+  export function paramList(params?: Record<string, string>): Html;
   export function progress(progress: Progress): Html;
   export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
   export function toHistory(filter: Query): string;
@@ -72,6 +78,7 @@ declare module "*/parts.js" {
   export function toTask(id: string): string;
   export function toTasks(filter: Query): string;
   export function toTrends(filter: Query): string;
+  export function toView(view: string, filter: Query): string;
 }
 
 declare module "*/places.js" {
@@ -80,19 +87,27 @@ declare module "*/places.js" {
 
 declare module "*/schedules.js" {
   export function history(runs: { state: string; took_ms: number }[]): Html;
-  export function schedules(): Html;
+  export function schedules(matches?: (schedule: ScheduleView) => boolean): Html;
 }
 
 declare module "*/states.js" {
   export const BAD: string[];
+  export const CAN: { retry: string[]; cancel: string[] };
   export function isFinal(name: string): boolean;
   export function sign(name: string): Html;
   export function state(name: string, word?: string | Html): Html;
 }
 
+/** A scheduled run that a new run repeats. */
+interface RepeatedRun {
+  id: string;
+  tick_ms: number;
+}
+
 /** The state of a job's run form. `id` is the task ID under which `values` were last submitted. */
 interface RunForm {
   initial: Record<string, string>;
+  repeats?: RepeatedRun | null;
   busy: boolean;
   problem: string;
   invalid: string;
@@ -117,7 +132,7 @@ type LoadedTrends = { key: string } & ((Trends & { failure?: undefined }) | { fa
 
 declare module "*/store.js" {
   export const s: {
-    me: { run?: string[] } | null;
+    me: { who: string; role: string } | null;
     status: { archive?: object | null } | null;
     known: Partial<Record<string, number>>;
     view: string;
@@ -131,7 +146,7 @@ declare module "*/store.js" {
     jobs: OrFailure<JobList> | null;
     job: OrFailure<JobView> | null;
     form: RunForm | null;
-    draft: { job: string; params: Record<string, string> } | null;
+    draft: { job: string; params: Record<string, string>; repeats?: RepeatedRun | null } | null;
     run: RunView | null;
     step: LoadedStep | null;
     outputQuery: string;
@@ -140,12 +155,15 @@ declare module "*/store.js" {
   export function delegated(): boolean;
   export function draw(): void;
   export function drawNow(): void;
+  export function granted(job: string, grant?: string): boolean;
+  export function jobGrants(): string[];
   export function may(owner?: string, job?: string): string;
 }
 
 declare module "*/vendor/lit-html.js" {
   export const nothing: symbol;
   export function html(strings: TemplateStringsArray, ...values: unknown[]): Html;
+  export function render(value: Html, container: HTMLElement): unknown;
   export function svg(strings: TemplateStringsArray, ...values: unknown[]): Html;
 }
 

@@ -16,6 +16,9 @@ use tooling::{install, shell};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
+/// The tests that need access rules.
+const WITH_TOKENS: [&str; 2] = ["delegation.test.mjs", "teams.test.mjs"];
+
 /// Runs all tests.
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
@@ -25,7 +28,7 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| with_archive(cluster, &tests))?;
     let cluster = single_node(args).prepare(workspace, &interrupt)?;
-    with_cluster(cluster, |cluster| as_delegate(cluster, &tests))?;
+    with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &WITH_TOKENS))?;
     let cluster = args.plan(Profile::Dev).start(workspace, &interrupt)?;
     with_cluster(cluster, |cluster| against(cluster, &tests))?;
     println!("all tests of the web UI passed");
@@ -42,10 +45,12 @@ pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     })
 }
 
-/// Runs only the test of a user who has a `run` grant and no role.
+/// Runs only the tests of users who log in with tokens.
 pub(crate) fn delegation(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
-    with_cluster(single_node(args).prepare(workspace, &interrupt)?, |cluster| as_delegate(cluster, &tests))
+    with_cluster(single_node(args).prepare(workspace, &interrupt)?, |cluster| {
+        with_tokens(cluster, &tests, &WITH_TOKENS)
+    })
 }
 
 /// Installs the browser and the test packages. Returns the directory of the tests.
@@ -99,22 +104,29 @@ struct Token {
     sha256: String,
 }
 
-/// Starts the node with a token that can run only the job `restore`, and runs the test that logs in with it.
-fn as_delegate(cluster: &mut Cluster, tests: &Path) -> Result<()> {
-    let created =
-        process::run(Command::new(&cluster.program).args(["token", "new", "ada", "-o", "json"]), "")?;
-    let Token { token, sha256 } = serde_json::from_str(&created).context("failed to parse the new token")?;
+/// The tokens of [`with_tokens`], each with its grants. A test finds the token `run` in `TASKD_RUN_TOKEN`, and so on.
+const TOKENS: [(&str, &str); 3] = [("operator", ""), ("run", "run = 'restore'"), ("view", "view = 'report'")];
+
+/// Starts the node with access rules, and runs the tests that log in with its tokens.
+fn with_tokens(cluster: &mut Cluster, tests: &Path, files: &[&str]) -> Result<()> {
     let uid = process::run(Command::new("id").arg("-u"), "")?;
-    let rules = format!(
-        "operator = [\"user:{}\"]\n\n[token.ada]\nsha256 = \"{sha256}\"\nrun = [\"restore\"]\n",
-        uid.trim()
-    );
+    let mut rules = format!("operator = ['user:{}', 'token:operator']\n", uid.trim());
+    let mut variables = Vec::new();
+    for (name, grants) in TOKENS {
+        let created =
+            process::run(Command::new(&cluster.program).args(["token", "new", name, "-o", "json"]), "")?;
+        let Token { token, sha256 } =
+            serde_json::from_str(&created).context("failed to parse the new token")?;
+        rules.push_str(&format!("[token.{name}]\nsha256 = '{sha256}'\n{grants}\n"));
+        variables.push((format!("TASKD_{}_TOKEN", name.to_uppercase()), token));
+    }
     let file = cluster.dir().join("access.toml");
     fs::write(&file, rules).with_context(|| format!("failed to write {}", file.display()))?;
     cluster.nodes[0].configure(|config| config.set_quoted("access.file", &file))?;
     cluster.start(READY_WITHIN)?;
-    let page = define_jobs(cluster, tests)?;
-    test(tests, "delegation.test.mjs", &[("TASKD_PAGE", &page), ("TASKD_RUN_TOKEN", &token)])
+    variables.push(("TASKD_PAGE".to_owned(), define_jobs(cluster, tests)?));
+    let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    files.iter().try_for_each(|file| test(tests, file, &variables))
 }
 
 /// Runs the tests against the page of a node that does not lead, and then kills the leader.
