@@ -70,6 +70,10 @@ def tasks(node: Node, kind: str) -> list[Any]:
     return list(node.get(f"/v1/tasks?kind={kind}&limit=1000")["tasks"])
 
 
+def relays(node: Node, ledger: Ledger) -> list[Any]:
+    return [view for view in node.get("/v1/workers")["relays"] if view["outbox"].endswith(ledger.app)]
+
+
 def children(process: Process) -> list[int]:
     pid = process.child.pid
     return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
@@ -168,6 +172,8 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
     assert f"{ledger.app}.note 0 0 300 0 0 6" in " ".join(status.split())
     assert f"relay:   {ledger.holder()}" in status and invalid["413"] in status
 
+    poll("the invalid rows", lambda: [view["invalid"] for view in relays(node, ledger)] == [6])
+
     proxy.body_bytes_max = 100_000
     assert ledger.outbox("resend", "--invalid").startswith("6 rows")
     ledger.wait_for(sent=301, invalid=5)
@@ -181,7 +187,7 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
     ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '25 h'")
     ledger.wait_for(scheduled=1)
     relay.signal(signal.SIGTERM)
-    assert (relay.wait(), ledger.holder()) == (0, None)
+    assert (relay.wait(), ledger.holder(), relays(node, ledger)) == (0, None, [])
 
 
 def test_window_priorities_and_lanes(ledger: Ledger, node: Node) -> None:
@@ -202,6 +208,8 @@ def test_window_priorities_and_lanes(ledger: Ledger, node: Node) -> None:
         node.post(f"/v1/tasks/{task['id']}/cancel", {})
     ledger.wait_for(sent=49, ready=549)
     assert sent() == {"high": 5, "big": 1, "user": 40}
+    ledger.sql("UPDATE taskd_outbox SET due_at = due_at - interval '1 h'")
+    poll("the lag", lambda: any(3_600_000 < view["lag_ms"] < 3_900_000 for view in relays(node, ledger)))
 
 
 def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
