@@ -21,13 +21,13 @@ from conftest import provided
 from harness.cluster import Node, single_node
 from harness.outbox import COMMANDS, Ledger
 from harness.postgres import Postgres, start_pgbouncer
-from harness.processes import DEADLINE_S, ROOT, Process, is_running, poll, run
+from harness.processes import DEADLINE_S, ROOT, Process, free_port, is_running, poll, run
 from harness.proxy import Proxy
 from harness.sdks import SDKS, ClientError
 from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
-from taskd_worker import App, Outbox, ResultExpired, TaskFailed, chain
+from taskd_worker import App, Outbox, RequestError, ResultExpired, TaskFailed, chain
 
 pytestmark = pytest.mark.usefixtures("npm_package")
 
@@ -110,7 +110,7 @@ def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
     ledger.call("cancel", cancelled)
     assert failure(ledger, cancelled).state == "cancelled"
     assert failure(ledger, rolled_back).name == "ResultExpired"
-    with pytest.raises(ClientError, match="TimeoutError"):
+    with pytest.raises(ClientError, match=r"TimeoutError.*outbox status"):
         ledger.call("result", kept, 0.2)
     # The row is not visible yet, so success would be a false result.
     with pytest.raises(ClientError, match="ResultExpired"):
@@ -390,6 +390,14 @@ def test_python_drivers(
     assert sorted(note[2] for note in ledger.notes()) == sorted(kept)
     assert ledger.outbox("resend", "--since", "1h").startswith(f"{len(kept)} rows")
     assert f"{ledger.app}.note" in ledger.outbox("status")
+
+
+@pytest.mark.parametrize("password", ["se%cret", "p@secret", "p/secret"])
+def test_errors_omit_the_password(password: str) -> None:
+    outbox = Outbox(App("shop"), f"postgresql://bob:{password}@127.0.0.1:{free_port()}/shop")
+    with pytest.raises(RequestError, match="invalid database URL") as raised:
+        outbox.create_table()
+    assert "cret" not in str(raised.value)
 
 
 def test_python_test_mode() -> None:

@@ -8,6 +8,8 @@ import type { NewRun, Payload, Submission, TaskResult } from "./protocol.js";
 export interface Backend {
   /** Stores tasks, in which dependencies precede their dependents. Returns the ID or the error of each task that was sent. */
   submit(tasks: Submission[]): Promise<(string | RequestError)[]>;
+  /** True if a task can still be a row of an outbox. */
+  readonly hasOutbox?: boolean;
   /** Stores a task without running it yet, and returns its ID. Only the test mode has this method. */
   defer?(task: Submission): string;
   /** Starts a run of a job and returns its ID. */

@@ -100,7 +100,8 @@ export class Handle<R = unknown> {
     signal?.throwIfAborted();
     const timedOut = (handle?: Handle): Error =>
       new DOMException(
-        `task ${handle?.id} did not finish within ${timeoutMs} ms; see \`taskd task why ${handle?.id}\``,
+        `task ${handle?.id} did not finish within ${timeoutMs} ms; see \`taskd task why ${handle?.id}\`` +
+          (handle && handle.#backend.hasOutbox ? " or `taskd-worker outbox status`" : ""),
         "TimeoutError",
       );
     if (timeoutMs === 0) {

@@ -202,6 +202,10 @@ def wait_for_all(handles: Iterable[Handle[Any]], deadline: float | None) -> Oper
             expired = deadline is not None and time.monotonic() >= deadline
             if expired and not found and (not wait or len(pending) == 1):
                 id = pending[0]
-                raise TimeoutError(f"timed out while waiting for task {id}; see `taskd task why {id}`")
+                has_outbox = getattr(by_id[id][0]._transport, "router", None)
+                hint = f"see `taskd task why {id}`" + (
+                    " or `taskd-worker outbox status`" if has_outbox else ""
+                )
+                raise TimeoutError(f"timed out while waiting for task {id}; {hint}")
             pending = [id for id in pending if id in by_id]
             wait = not wait and not expired

@@ -15,12 +15,14 @@ interface TaskView {
 
 /** The backend that uses a cluster's HTTP API. */
 export class Cluster implements Backend {
+  readonly hasOutbox: boolean;
   readonly #connection: Caller;
   readonly #submitter: Submitter;
   readonly #waiter: Waiter;
 
-  constructor(settings: Settings, connection: Caller = new Connection(settings)) {
-    this.#connection = connection;
+  constructor(settings: Settings, router?: Caller) {
+    this.hasOutbox = router !== undefined;
+    this.#connection = router ?? new Connection(settings);
     this.#submitter = new Submitter(this.#connection, settings.requestTimeoutMs);
     this.#waiter = new Waiter(this.#connection);
   }

@@ -56,7 +56,16 @@ def connector(url: str) -> Callable[[], Any]:
         return lambda: importlib.import_module("sqlite3").connect(path)
     if name not in ("postgresql", "postgres"):
         raise ValueError("invalid database URL: expected postgresql://... or sqlite:///FILE")
-    return lambda: _psycopg().connect(f"postgresql://{rest}", connect_timeout=int(TIMEOUT_SECONDS))
+
+    def connect() -> Any:
+        # The driver's messages would quote a part of the password, and relays report errors to the cluster.
+        with suppress(_psycopg().ProgrammingError):
+            options = _psycopg().conninfo.conninfo_to_dict(f"postgresql://{rest}")
+            if "@" not in options.get("host", "") + options.get("dbname", ""):
+                return _psycopg().connect(**{"connect_timeout": int(TIMEOUT_SECONDS), **options})
+        raise ValueError("invalid database URL: check its parameters, and percent-encode its password")
+
+    return connect
 
 
 class Database:
