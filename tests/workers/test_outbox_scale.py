@@ -6,9 +6,9 @@ machine's noise. The latency lasts from the call of the producer to the start of
 the medians must not exceed 1.5. Every future row has its own lane, and the kind of the due tasks.
 
 Memory: the rows are due at once, each in its own lane. The leader's resident memory is sampled until they
-have all run. The peak in the last quarter must not exceed 1.25 times the peak in the second quarter. The
-leader retains fewer IDs of purged tasks than by default, so that this cache is full after the first
-quarter.
+have all run. The peak in the last quarter must not exceed 1.25 times the peak in the second quarter.
+Retained results must have reached their limit after the first quarter, so `tasks.retention_bytes` has its
+default only for a million rows or more, and is reduced in proportion for fewer.
 """
 
 import contextlib
@@ -39,7 +39,7 @@ def postgres(stack: contextlib.ExitStack, tmp_path: Path) -> Postgres:
 def node(request: pytest.FixtureRequest, stack: contextlib.ExitStack, tmp_path: Path, taskd: Path) -> Node:
     settings = {
         "coordination.session_timeout": "20s",
-        "tasks.state_retention_count": min(request.config.getoption("--due-rows") // 10, 500_000),
+        "tasks.retention_bytes": 64 * 2**20 * min(request.config.getoption("--due-rows"), 10**6) // 10**6,
     }
     # An embedded keeper would count towards the leader's memory.
     hosts = start_keeper(stack, taskd, tmp_path, settings)
@@ -113,7 +113,7 @@ def test_due_rows_drain_with_level_memory(
             quarter = min(4 * finished // rows, 3)
             peaks[quarter] = max(peaks[quarter], int(status.partition("VmRSS:")[2].split()[0]) // 1024)
             kinds = node.get("/v1/workers")["kinds"]
-            backlog_max = max([backlog_max, *(kind["queued"] + kind["running"] for kind in kinds)])
+            backlog_max = max([backlog_max, *(kind["queued"] for kind in kinds)])
     print(
         f"\n{sdk}: {rows:,} rows at {rows / (time.monotonic() - start):,.0f}/s, at most {backlog_max:,} in "
         f"the cluster; peak leader memory by quarter: {peaks} MiB, ratio {peaks[3] / peaks[1]:.2f}"

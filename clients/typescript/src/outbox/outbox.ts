@@ -17,7 +17,7 @@ const ADDED_MAX = 10_000;
 
 /** The settings of an outbox. */
 export interface OutboxOptions {
-  /** Rows stay in the table while the cluster has this many tasks of their kind. The default is 10,000. */
+  /** Rows stay in the table while this many tasks of their kind are waiting in the cluster. The default is 10,000. */
   window?: number | undefined;
 }
 

@@ -277,13 +277,12 @@ export class Relay {
     // The backlog of a 0.3 cluster.
     const backlogs = new Map(kinds.map((kind) => [kind, 0]));
     const views = await this.#connection
-      .call<{ kinds?: { kind: string; queued: number; running: number; deferred: number }[] }>({
+      .call<{ kinds?: { kind: string; queued: number; deferred: number }[] }>({
         method: "GET",
         path: "/v1/workers",
       })
       .catch(ignoring(403));
-    for (const { kind, queued, running, deferred } of views?.kinds ?? [])
-      backlogs.set(kind, queued + running + deferred);
+    for (const { kind, queued, deferred } of views?.kinds ?? []) backlogs.set(kind, queued + deferred);
     return backlogs;
   }
 

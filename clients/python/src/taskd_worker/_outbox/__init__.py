@@ -26,7 +26,7 @@ class Outbox:
     """A table of tasks that exist only if the transaction that added them commits.
 
     `connect` is the URL of the database, or a function that returns a new psycopg or sqlite3 connection.
-    Relays and handles use it. Rows stay in the table while the cluster has `window` tasks of their kind.
+    Relays and handles use it. Rows stay in the table while `window` tasks of their kind are waiting.
     """
 
     __module__ = "taskd_worker"

@@ -269,7 +269,7 @@ class Relay:
         backlog = dict.fromkeys(kinds, 0)
         try:
             for view in self._client.request(Request("GET", "/v1/workers")).get("kinds", ()):
-                backlog[view["kind"]] = view["queued"] + view["running"] + view["deferred"]
+                backlog[view["kind"]] = view["queued"] + view["deferred"]
         except RequestError as error:
             if error.status != 403:
                 raise
