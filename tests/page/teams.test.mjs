@@ -12,7 +12,7 @@ before(async () => (browser = await open()));
 afterEach(() => browser.leave());
 after(() => browser.close());
 
-const visit = (hash, token = TASKD_OPERATOR_TOKEN) => browser.page(browser.at("calm") + hash, { token });
+const visit = (hash, token = TASKD_OPERATOR_TOKEN) => browser.page(browser.at("calm") + hash, { token, timezoneId: "UTC" });
 const button = (page, name, within = "main") => page.locator(within).getByRole("button", { name, exact: true });
 const runState = (page, state) => page.locator("article header .state", { hasText: state }).waitFor();
 
@@ -37,7 +37,7 @@ test("a backfill starts after its preview, a viewer reads its runs, and Run agai
   await page.locator(".tasks tr", { hasText: "2025-02-03T02:30:00Z" }).filter({ hasText: "region=us" }).waitFor();
 
   const viewer = await visit("#job?name=report", TASKD_VIEW_TOKEN);
-  await viewer.locator(".recent tr", { hasText: "region=us" }).first().waitFor();
+  await viewer.locator(".recent tr", { hasText: "3 Feb 2025 02:30 region=us" }).waitFor();
   assert.equal(await viewer.locator(".commands").count(), 0);
   await viewer.locator(".recent a.open").first().click();
   await viewer.locator("#output", { hasText: "us 2025-02-03T02:30:00Z" }).waitFor();

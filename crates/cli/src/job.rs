@@ -209,6 +209,7 @@ fn summary(task: &TaskView) -> Option<(JobName, RunSummary)> {
         submitted_ms: task.submitted_ms,
         started_ms: task.run_started_ms,
         finished_ms: task.finished_ms,
+        backfill_ms: task.spec.origin.as_deref().filter(|it| it.backfill).map(|it| it.tick_ms),
         params: task.params.clone(),
     };
     Some((task.spec.rules().job.clone()?, summary))

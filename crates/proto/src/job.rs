@@ -318,6 +318,9 @@ pub struct JobView {
     pub schedules: Vec<ScheduleName>,
     /// The latest runs, newest first, up to 10.
     pub recent: Vec<RunSummary>,
+    /// The runs that are waiting for an approval, newest first: up to 20, and up to 200 for all jobs together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaiting_approval: Vec<RunSummary>,
     /// The command of each step that has one, by the name of the step. Only for operators, and omitted from the list of all jobs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub commands: BTreeMap<String, Vec<String>>,
@@ -367,6 +370,9 @@ pub struct RunSummary {
     /// The time at which the run finished, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished_ms: Option<u64>,
+    /// The past tick for which a backfill or a repetition runs, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill_ms: Option<u64>,
     /// The parameters that were specified, abbreviated. The list of all jobs includes them only for the latest run of each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub params: BTreeMap<String, String>,

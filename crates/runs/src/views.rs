@@ -21,6 +21,10 @@ use crate::steps::progress;
 /// Number of schedules that a job lists.
 const SCHEDULES_MAX: usize = 20;
 
+/// Number of runs that await an approval in a list of jobs, and in one job.
+const APPROVALS_MAX: usize = 200;
+const JOB_APPROVALS_MAX: usize = 20;
+
 /// Number of tasks that each step lists in a view of the whole run.
 const SAMPLE_MAX: usize = 20;
 
@@ -143,6 +147,7 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
         }
     }
     let jobs = engine.jobs().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let mut approvals_left = APPROVALS_MAX;
     let jobs = jobs.map(|(name, job)| JobView {
         name: name.clone(),
         description: job.description.clone(),
@@ -151,9 +156,28 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
         timeout_ms: job.timeout_ms,
         schedules: schedules.remove(name).unwrap_or_default(),
         recent: engine.db().job_results(name),
+        awaiting_approval: awaiting_approval(engine, name, job, &mut approvals_left),
         commands: if only.is_some() { commands(job) } else { BTreeMap::new() },
     });
     Ok(JobList { jobs: jobs.collect() })
+}
+
+/// Returns runs of a job that have an open approval, and subtracts their number from `left`.
+fn awaiting_approval(
+    engine: &Engine,
+    name: &JobName,
+    job: &proto::job::Job,
+    left: &mut usize,
+) -> Vec<proto::job::RunSummary> {
+    if !job.steps.iter().any(|step| step.gate.as_ref().is_some_and(|gate| gate.signal.is_some())) {
+        return Vec::new();
+    }
+    let is_approval = |id| engine.db().get(id).and_then(Task::gate).is_some_and(|gate| gate.signal.is_some());
+    let running = engine.db().runs_of(name).filter(|run| run.state() == TaskState::Running);
+    let waiting = running.filter(|run| engine.db().unfinished_steps(run.id()).any(is_approval));
+    let found: Vec<_> = waiting.take(JOB_APPROVALS_MAX.min(*left)).map(Task::as_summary).collect();
+    *left -= found.len();
+    found
 }
 
 /// Returns the command of each step that has one.

@@ -52,6 +52,9 @@ export async function post(path, body = {}) {
   return response.status === 204 ? null : response.json();
 }
 
+/** Sends a PUT request whose body is JSON text. */
+export const put = async (path, body) => (await ask(path, { method: "PUT", headers: { "Content-Type": "application/json" }, body }, 3 * PATIENCE)).json();
+
 /** Sends a DELETE request. */
 export const remove = async (path) => (await ask(path, { method: "DELETE" }, 3 * PATIENCE)).json();
 

@@ -110,7 +110,7 @@ const heard = {
     if (change.what === "task" && ["tasks", "workers"].includes(s.view)) want(s.view);
     if (s.view === "task" && s.task?.view.id === change.task) want("task");
     if (s.run && !isFinal(s.run.task.state) && change.what === "task") want("run");
-    if (["jobs", "job"].includes(s.view) && showsRun(change.task)) want(s.view);
+    if (["jobs", "job"].includes(s.view) && (showsRun(change.task) || change.state === "blocked")) want(s.view);
     if (s.view === "vip" && change.what === "vip") want("vip");
     if (s.view === "schedule" && (change.what === "schedule" || isFinal(change.state))) want("schedule");
     draw();

@@ -5,7 +5,7 @@ import { searchField } from "./find.js";
 import { bytes, clock, end, precise, snoozed, span, succeeded } from "./format.js";
 import { partialRemark } from "./output.js";
 import { bar, head, last, named } from "./parts.js";
-import { s } from "./store.js";
+import { delegated, granted, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
 /** Returns the number of the attempt whose output is shown.
@@ -80,6 +80,11 @@ const workerError = ({ error }) => html`<section>
   ${error?.log ? html`<h2>Last log records</h2> ${box("log-records", "Last log records", colored(error.log))}` : html`<p class="dim">Workers keep their own logs.</p>`}
 </section>`;
 
+/** An `approve` grant shows the runs of other owners, but not their output.
+ * @type {(task: TaskView) => Html} */
+const permittedOutput = (task) => (delegated() && task.spec.owner !== s.me?.who && !granted(task.spec.rules?.step?.job ?? "", "view")
+  ? html`<section><p class="dim">Reading the output of this run requires a <code>view</code> grant.</p></section>` : output(task));
+
 /** The output, result and error of a task that has at least one attempt.
  * @type {(view: TaskView) => Html} */
-export const outcome = (view) => (view.spec.rules?.worker ? html`${result(view)} ${workerError(view)}` : html`${output(view)} ${result(view)}`);
+export const outcome = (view) => (view.spec.rules?.worker ? html`${result(view)} ${workerError(view)}` : html`${permittedOutput(view)} ${result(view)}`);

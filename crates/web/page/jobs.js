@@ -3,11 +3,11 @@ import { get, now, part } from "./api.js";
 import { reads, want } from "./cluster.js";
 import { quote } from "./command.js";
 import { runForm } from "./form.js";
-import { count, duration, plural, span, when } from "./format.js";
+import { bytes, count, duration, plural, span, when } from "./format.js";
 import { fanOut, graph, role } from "./graph.js";
 import { archiveLinks, bar, factList, head, loading, named, nothing as empty, paramList, some, toJob, toSchedule, toTask, toTasks, toView } from "./parts.js";
 import { history, schedules } from "./schedules.js";
-import { BAD, state } from "./states.js";
+import { BAD, sign, state } from "./states.js";
 import { delegated, granted, jobGrants, s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
@@ -67,9 +67,32 @@ function nextRun(name) {
 export function jobs() {
   if (!s.jobs) return loading("The jobs");
   return html`<h1 class="unseen">Jobs</h1>
+    ${s.jobs.failure ? nothing : approvals(s.jobs.jobs)}
     ${s.jobs.failure ? empty(named(s.jobs.failure.message)) : s.jobs.jobs.length > 0 ? table(s.jobs.jobs) : none()}
     ${schedules(({ name, spec }) => matches(name, spec.task.rules?.job))}`;
 }
+
+/** Lists the runs that wait for an approval, oldest first.
+ * @type {(all: JobView[]) => Html} */
+function approvals(all) {
+  const waiting = all.flatMap(({ name, awaiting_approval = [] }) => awaiting_approval.map((run) => ({ name, ...run })));
+  if (waiting.length === 0) return nothing;
+  return html`<section>
+    <h2>Waiting for approval</h2>
+    <table class="approvals">
+      ${head(["Run"], ["Parameters"], ["Started by", "wide"], ["Started", "number"])}
+      <tbody>${repeat(waiting.sort((one, two) => one.submitted_ms - two.submitted_ms), ({ id }) => id, (run) => html`<tr>
+        <th scope="row"><a class="open" href=${toTask(run.id)}>${sign("approval")}${run.name}</a></th>
+        <td>${paramList(run.params)}</td>
+        <td class="wide dim">${run.owner ? named(run.owner) : nothing}</td>
+        <td class="number dim">${when(run.submitted_ms, now())}</td>
+      </tr>`)}</tbody>
+    </table>
+  </section>`;
+}
+
+/** @type {(run: RunSummary, waiting?: RunSummary[]) => Html} */
+const runState = (run, waiting = []) => (waiting.some(({ id }) => id === run.id) ? state("approval", "waiting") : state(run.state));
 
 /** Returns true if the texts together contain every word of the search.
  * @type {(...texts: (string | null | undefined)[]) => boolean} */
@@ -110,11 +133,11 @@ function table(all) {
 }
 
 /** @type {(job: JobView) => Html} */
-function row({ name, description, schedules: names, recent }) {
+function row({ name, description, schedules: names, recent, awaiting_approval }) {
   const [last] = recent;
   return html`<tr>
     <th scope="row"><a class="open" href=${toJob(name)}>${name}</a>${description ? html`<span class="clamp dim">${named(description)}</span>` : nothing}</th>
-    <td>${last ? html`<a href=${toTask(last.id)}>${state(last.state)}</a>${paramList(last.params)}` : state("never", delegated() ? "no runs" : "never run")}</td>
+    <td>${last ? html`<a href=${toTask(last.id)}>${runState(last, awaiting_approval)}</a>${paramList(last.params)}` : state("never", delegated() ? "no runs" : "never run")}</td>
     <td class="wide dim">${last ? when(last.started_ms ?? last.submitted_ms, now()) : nothing}</td>
     <td class="number">${last ? duration(last, now()) : nothing}</td>
     <td class="wide">${history(recent.map((run) => ({ state: run.state, took_ms: took(run) })).reverse())}</td>
@@ -123,26 +146,28 @@ function row({ name, description, schedules: names, recent }) {
 }
 
 /** @type {(step: StepOutline) => { detail: string }} */
-const describe = (step) => ({ detail: [role(step), [step.kind !== "exec" && step.kind, fanOut(step)].filter(Boolean).join(" ")].filter(Boolean).join(" · ") || "command" });
+const describe = (step) => ({ detail: [role(step), [step.kind !== "exec" && (step.kind === "signal" ? "approval" : step.kind), fanOut(step)].filter(Boolean).join(" ")].filter(Boolean).join(" · ") || "command" });
 
 /** @type {() => Html} */
 export function job() {
   if (!s.job) return loading("This job");
   if (s.job.failure) return empty(named(s.job.failure.message), html`<a href="#jobs">All jobs</a>`);
-  const { name, description, steps, timeout_ms, schedules: names, recent } = s.job;
+  const { name, description, steps, timeout_ms, schedules: names, recent, awaiting_approval, workspace_bytes, node_by_node } = s.job;
   return html`<article>
     <header><h1 tabindex="-1"><small>Job</small> ${name}</h1> ${delegated() ? nothing : html`<span class="acts">${archiveLinks("job", name)}</span>`}</header>
     ${description ? html`<p class="why outcome">${named(description)}</p>` : nothing}
+    ${approvals([s.job])}
     <div class="columns job">
       <section>${runForm(s.job)}</section>
       <div>
         <section class="steps"><h2>${plural(steps.length, "step")}</h2> ${graph(steps, describe)}</section>
         ${commandList(s.job)}
         <section>
-          <h2>${delegated() && !granted(name, "view") ? "Your recent runs" : "Recent runs"} ${delegated() || recent.length === 0 ? nothing : html`<a class="raw" href=${toTasks({ job: name })}>View all</a>`}</h2>
-          ${recent.length > 0 ? runs(recent) : html`<p class="dim">No runs yet.</p>`}
+          <h2>${delegated() && !granted(name, "view") && !granted(name, "approve") ? "Your recent runs" : "Recent runs"} ${delegated() || recent.length === 0 ? nothing : html`<a class="raw" href=${toTasks({ job: name })}>View all</a>`}</h2>
+          ${recent.length > 0 ? runs(recent, awaiting_approval) : html`<p class="dim">No runs yet.</p>`}
         </section>
-        ${factList([["Schedules", names.length > 0 && scheduleLinks(names)], ["Next run", nextRun(name)], ["Timeout", timeout_ms && span(timeout_ms)]])}
+        ${factList([["Schedules", names.length > 0 && scheduleLinks(names)], ["Next run", nextRun(name)], ["Timeout", timeout_ms && span(timeout_ms)],
+          ["Workspace", workspace_bytes && `up to ${bytes(workspace_bytes)}`], ["Order", node_by_node && "node by node"]])}
       </div>
     </div>
   </article>`;
@@ -159,16 +184,16 @@ function commandList({ steps, commands = {} }) {
   </section>`;
 }
 
-/** @type {(recent: RunSummary[]) => Html} */
-function runs(recent) {
+/** @type {(recent: RunSummary[], waiting?: RunSummary[]) => Html} */
+function runs(recent, waiting) {
   const longest = Math.max(1, ...recent.map(took));
-  const hasParams = recent.some(({ params }) => params);
+  const hasParams = recent.some(({ params, backfill_ms }) => params || backfill_ms);
   return html`<table class="bars recent">
     ${head(["Run"], ["State"], ...(hasParams ? [["Parameters", "given"]] : []), ["Started by", "wide"], ["Duration", "number"], [html`<span>0</span><span>${span(longest)}</span>`, "bar"])}
     <tbody>${repeat(recent, ({ id }) => id, (run) => html`<tr>
       <td><a class="open" href=${toTask(run.id)}>${when(run.submitted_ms, now())}</a></td>
-      <td>${state(run.state)}</td>
-      ${hasParams ? html`<td class="given">${paramList(run.params)}</td>` : nothing}
+      <td>${runState(run, waiting)}</td>
+      ${hasParams ? html`<td class="given">${paramList(run.params, run.backfill_ms)}</td>` : nothing}
       <td class="wide dim">${run.owner ? named(run.owner) : nothing}</td>
       <td class="number">${duration(run, now())}</td>
       <td class="bar">${run.started_ms ? bar(0, (100 * took(run)) / longest, BAD.includes(run.state)) : nothing}</td>

@@ -46,7 +46,7 @@ export function agreed(question, words, yes, bad) {
 }
 
 /** Opens a dialog, and resolves to true if it is closed with the button whose value is `yes`. */
-function confirmed(dialog) {
+export function confirmed(dialog) {
   dialog.returnValue = "";
   dialog.showModal();
   return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));

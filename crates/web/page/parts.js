@@ -1,5 +1,5 @@
 // Small pieces that several views share.
-import { count, end, isRun } from "./format.js";
+import { count, end, isRun, moment } from "./format.js";
 import { led, may, s } from "./store.js";
 import { html, nothing as none, svg } from "./vendor/lit-html.js";
 
@@ -18,9 +18,9 @@ export const toSchedule = (name) => `#schedule?${new URLSearchParams({ name })}`
 /** What people named: it cannot turn the words around it, whatever direction it is written in. */
 export const named = (text) => html`<bdi>${text}</bdi>`;
 
-/** The parameters of a run on one line, for lists. */
-export const paramList = (params = {}) => {
-  const text = Object.entries(params).map((pair) => pair.join("=")).join(" ");
+/** The parameters of a run on one line, for lists. The tick of a backfill precedes them. */
+export const paramList = (params = {}, tick_ms = 0) => {
+  const text = [tick_ms && `for ${moment(tick_ms)}`, ...Object.entries(params).map((pair) => pair.join("="))].filter(Boolean).join(" ");
   return text ? html`<span class="params dim" title=${text}>${named(text)}</span>` : none;
 };
 

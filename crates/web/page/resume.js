@@ -9,13 +9,15 @@ import { html, nothing, render } from "./vendor/lit-html.js";
 /** @type {Partial<Record<string, string>>} */
 const ACTIONS = { keep: "keep", continue: "run the remaining items or nodes", conditional: "run if its conditions are met" };
 
+/** @type {() => boolean} */
+const hasCleanups = () => Boolean(s.run?.steps.some(({ step }) => step.undoes));
+
 /** Returns the buttons that apply to the run. They require the operator role.
  * @type {(view: TaskView) => Html} */
 export function operatorActions({ id, state, spec, archived }) {
   if (s.me?.role !== "operator" || !spec.rules?.job || archived) return nothing;
   if (CAN.retry.includes(state)) return order("resumeWithOptions", id, "Resume from…");
-  const hasCleanups = s.run?.steps.some(({ step }) => step.undoes);
-  return hasCleanups && !isFinal(state) ? order("cancelWithoutCleanup", id, "Cancel without cleanup") : nothing;
+  return hasCleanups() && !isFinal(state) ? order("cancelWithoutCleanup", id, "Cancel without cleanup") : nothing;
 }
 
 orders.cancelWithoutCleanup = (id) => attempt(async () => {
@@ -59,7 +61,7 @@ orders.resumeWithOptions = (id) => attempt(async () => {
   /** @param {On<HTMLFormElement>} event */
   const change = (event) => {
     const data = new FormData(event.currentTarget);
-    preview({ from: data.getAll("from").filter(Boolean), current_definition: data.has("current") });
+    preview({ from: data.getAll("from").filter(Boolean), current_definition: data.has("current"), start_over: data.has("over") || undefined, skip_cleanup: data.has("skip") || undefined });
   };
   /** @param {Event} event */
   const submit = (event) => {
@@ -76,6 +78,8 @@ orders.resumeWithOptions = (id) => attempt(async () => {
     <form class="stacked" @change=${change} @submit=${submit}>
       <label>Also repeat from <select name="from"><option value="">No other step</option>${names.map((name) => html`<option>${name}</option>`)}</select></label>
       <label class="choice"><input type="checkbox" name="current" /> Use the job's current definition</label>
+      <label class="choice"><input type="checkbox" name="over" /> Start over: repeat all steps, on newly selected nodes</label>
+      ${hasCleanups() ? html`<label class="choice"><input type="checkbox" name="skip" /> Treat pending cleanups as done</label>` : nothing}
       <div class="plan">${current.plan ? planTable(current.plan) : current.problem
         ? html`<p class="bad" role="alert">${sign("failed")}${named(current.problem)}</p>` : html`<p class="dim">Loading…</p>`}</div>
       <div class="buttons">

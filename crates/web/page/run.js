@@ -1,16 +1,16 @@
 // The steps of a run, as a graph or as a timeline.
-import { get, now } from "./api.js";
+import { get, now, part } from "./api.js";
 import { reads, seek } from "./cluster.js";
-import { clock, count, duration, plural } from "./format.js";
-import { fanOut, graph } from "./graph.js";
+import { bytes, clock, count, duration, plural } from "./format.js";
+import { fanOut, graph, role } from "./graph.js";
 import { depths, lookup } from "./layout.js";
-import { factList, head, loading } from "./parts.js";
-import { sign, state } from "./states.js";
-import { counts, selectedStep, timeScale, toSelection } from "./step.js";
+import { factList, head, loading, named } from "./parts.js";
+import { isFinal, sign, state } from "./states.js";
+import { counts, selectedStep, stepState, timeScale, toSelection } from "./step.js";
 import { s } from "./store.js";
 import { html, nothing } from "./vendor/lit-html.js";
 
-const STATES = ["failed", "running", "succeeded", "cancelled", "skipped", "pending"];
+const STATES = ["failed", "running", "waiting", "succeeded", "allowed", "cancelled", "skipped", "pending"];
 
 reads("run", async () => {
   const id = s.task?.view.id;
@@ -20,6 +20,11 @@ reads("run", async () => {
   if (s.task?.view.id !== id) return;
   s.run = run;
   seek("step");
+  // Only the job's definition shows how its runs use nodes. The job may have been removed.
+  const name = run.task.spec.rules?.job;
+  if (!name || s.job) return;
+  const job = await get(`jobs/${part(name)}`).catch((failure) => ({ failure }));
+  if (s.task?.view.id === id) s.job = job;
 });
 
 /** @type {(name: string) => string} */
@@ -29,8 +34,8 @@ const toStep = (name) => toSelection({ step: name, item: "", from: "" });
 export function steps() {
   if (!s.run) return loading("The steps");
   // A task on all nodes has a single step, whose panel shows everything.
-  if (!s.run.task.spec.rules?.job) return nothing;
   const all = s.run.steps;
+  if (s.run.task.spec.rules?.fan_out || all.length === 0) return nothing;
   const asTimeline = s.filter.as === "timeline";
   /** @type {(name: string, as: string, current: boolean) => Html} */
   const tab = (name, as, current) => html`<a class="select" href=${toSelection({ as })} aria-current=${current ? "true" : "false"}>${name}</a>`;
@@ -40,18 +45,67 @@ export function steps() {
       <nav aria-label="Presentation of the steps">${tab("Graph", "", !asTimeline)} ${tab("Timeline", "timeline", asTimeline)}</nav>
       <p class="totals">${STATES.map((name) => total(all, name))}</p>
     </div>
+    ${nodeProgress(all)}
     ${asTimeline ? timeline(all) : stepGraph(all)}
   </section>`;
 }
 
+/** @type {() => JobView | undefined} */
+const definition = () => (s.job && !s.job.failure ? s.job : undefined);
+
+/** Shows the state of each node of a run that proceeds node by node, as far as the run lists their tasks.
+ * @type {(all: StepView[]) => Html} */
+function nodeProgress(all) {
+  if (!definition()?.node_by_node) return nothing;
+  const tasks = all.flatMap((view) => view.tasks).filter(({ node }) => node).sort((one, two) => one.submitted_ms - two.submitted_ms);
+  const remaining = all.flatMap((view) => view.remaining_nodes ?? []);
+  const runState = s.run?.task.state ?? "";
+  /** @type {(node: string) => string} */
+  const stateOf = (node) => {
+    if (!tasks.some((task) => task.node === node)) return "pending";
+    // The run leaves a node only after it has succeeded there.
+    if (node !== tasks.at(-1)?.node) return "succeeded";
+    return isFinal(runState) ? runState : "running";
+  };
+  /** @type {(name: string) => string} */
+  const label = (name) => (name === "pending" ? "not started" : name.replace("_", " "));
+  const nodes = new Set([...tasks.map(({ node }) => String(node)), ...remaining]);
+  return html`<p class="legend by-node"><span class="dim">Node by node</span>
+    ${[...nodes].map((node) => state(stateOf(node), html`${node} <span class="dim">${label(stateOf(node))}</span>`))}</p>`;
+}
+
+/** Returns true if the run is a workflow whose code keeps failing. Its note then describes the error.
+ * @type {() => boolean} */
+export const isSuspended = () => Boolean(s.run?.task.spec.rules?.workflow && s.run.task.state === "running" && s.run.task.note);
+
+/** Shows the note of an unfinished or successful run, which names the nodes that it has skipped.
+ * @type {(reason?: string) => Html} */
+export function runNote(reason = "") {
+  const { note, state: current = "" } = s.run?.task ?? {};
+  const applies = note && !isSuspended() && (current === "succeeded" || !isFinal(current)) && !reason.includes(note);
+  return applies ? html`<p class="acknowledged warn">${sign("missed")}${named(note)}</p>` : nothing;
+}
+
+/** Describes the run's workspace, or returns an empty string.
+ * @type {() => string} */
+export function workspace() {
+  const size = definition()?.workspace_bytes;
+  const commands = (s.run?.steps ?? []).filter(({ step }) => step.kind === "exec" && !step.all_nodes);
+  const node = commands.flatMap(({ tasks }) => tasks).find((task) => task.node)?.node;
+  return size && node ? `on ${node}, up to ${bytes(size)}` : "";
+}
+
+/** @type {(view: StepView) => string} */
+const category = ({ state: name, failure_allowed, tasks }) => (failure_allowed ? "allowed" : name === "running" && tasks[0]?.gate ? "waiting" : name);
+
 /** The number of steps in a state. The link selects the next of them, which helps to find them in a large graph.
  * @type {(all: StepView[], name: string) => Html} */
 function total(all, name) {
-  const matching = all.filter((view) => view.state === name);
+  const matching = all.filter((view) => category(view) === name);
   if (matching.length === 0) return nothing;
   const selected = selectedStep();
   const next = matching[(matching.findIndex((view) => view === selected) + 1) % matching.length];
-  return html`<a class="select" href=${toStep(next.step.name)} title="Select the next ${name} step">${state(name, `${count(matching.length)} ${name}`)}</a>`;
+  return html`<a class="select" href=${toStep(next.step.name)} title="Select the next such step">${state(name, `${count(matching.length)} ${name === "allowed" ? "failed (allowed)" : name}`)}</a>`;
 }
 
 /** @type {(all: StepView[]) => Html} */
@@ -60,11 +114,13 @@ function stepGraph(all) {
   /** @type {(step: StepOutline) => import("./graph.js").Description} */
   const describe = ({ name }) => {
     const view = lookup(byName, name);
-    const more = !fanOut(view.step) ? duration(view, now()) : view.total > 0 ? `${count(view.succeeded)}/${count(view.total)}` : "";
+    const shown = stepState(view);
+    const done = view.total > 0 ? `${count(view.succeeded)}/${count(view.total)}` : "";
+    const more = !view.step.undoes && (fanOut(view.step) ? done : shown.label === view.state && duration(view, now()));
     const detail = view.failed > 0 && fanOut(view.step)
-      ? `${count(view.failed)} of ${count(view.total)} failed`
-      : [view.failure_allowed ? "failed (allowed)" : view.state, view.step.undoes ? `undoes ${view.step.undoes}` : more].filter(Boolean).join(" · ");
-    return { icon: sign(view.state), detail, state: view.failure_allowed ? "" : view.state, href: toStep(name) };
+      ? `${count(view.failed)} of ${count(view.total)} failed${view.failure_allowed ? " (allowed)" : ""}`
+      : [shown.label, more, view.step.undoes && role(view.step)].filter(Boolean).join(" · ");
+    return { icon: sign(shown.state), detail, state: shown.state, href: toStep(name) };
   };
   return graph(all.map(({ step }) => step), describe, selectedStep()?.step.name);
 }
@@ -78,8 +134,8 @@ function timeline(all) {
   /** @type {(view: StepView) => Html} */
   const row = (view) => html`<tr class=${view === selected ? "on" : ""}>
     <th scope="row"><a class="open select" href=${toStep(view.step.name)} aria-current=${view === selected ? "step" : nothing}>${view.step.name}</a></th>
-    <td>${view.failure_allowed ? state(view.state, "failed (allowed)") : state(view.state)}</td>
-    <td class="wide dim">${fanOut(view.step) ? counts(view) : nothing}</td>
+    <td>${state(stepState(view).state, stepState(view).label)}</td>
+    <td class="wide dim">${fanOut(view.step) ? counts(view) : role(view.step)}</td>
     <td class="number">${duration(view, now())}</td>
     <td class="bar">${barOf(view)}</td>
   </tr>`;

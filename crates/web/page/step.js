@@ -3,9 +3,10 @@
 // The URL contains the selection: `step` is the step's name, `item` the index of an item or node, and `from` the index at which the
 // page of items starts. Indexes are used instead of task IDs, so that the selection follows the new task when the run is resumed.
 import { get, now } from "./api.js";
-import { outcome, tries } from "./attempts.js";
+import { outcome, result, tries } from "./attempts.js";
 import { reads } from "./cluster.js";
 import { count, duration, plural } from "./format.js";
+import { gateDetails, gateState } from "./gates.js";
 import { fanOut, role } from "./graph.js";
 import { advice, bar, head, named, progress, toTask } from "./parts.js";
 import { BAD, isFinal, state } from "./states.js";
@@ -30,6 +31,13 @@ export function selectedStep() {
   /** @type {(name: string | undefined) => StepView | undefined} */
   const find = (name) => all.find(({ step }) => step.name === name);
   return find(s.filter.step) ?? find(s.step?.name) ?? (all.length === 1 ? all[0] : all.find((view) => view.state === "failed" && !view.failure_allowed));
+}
+
+/** Returns the icon and the label that describe the state of a step.
+ * @type {(view: StepView) => { state: string, label: string }} */
+export function stepState(view) {
+  const shown = gateState(view) ?? { state: view.state, label: view.state };
+  return view.failure_allowed ? { state: "allowed", label: `${shown.label} (allowed)` } : shown;
 }
 
 /** Returns what has been read for the selected step, if anything.
@@ -112,12 +120,14 @@ const CLEANUP_WITHOUT_TASKS = {
 export function stepPanel() {
   if (!s.run) return nothing;
   const view = selectedStep();
+  if (s.run.steps.length === 0) return nothing;
   if (!view) return html`<p class="empty dim">Select a step to view its output.</p>`;
   const { step } = view;
   const task = stepTask();
+  const shown = stepState(view);
   return html`<section class="step-panel">
     <div class="heading">
-      <h2>${s.run.task.spec.rules?.job ? html`<small>Step</small> ${step.name}` : "Nodes"}</h2> ${state(view.state)}
+      <h2>${s.run.task.spec.rules?.fan_out ? "Nodes" : html`<small>Step</small> ${named(step.name)}`}</h2> ${state(shown.state, shown.label)}
       <span class="dim">${fanOut(step) ? counts(view) : duration(view, now())}</span>
       ${role(step) ? html`<span class="dim">${role(step)}</span>` : nothing}
       ${task && !fanOut(step) ? details(task) : nothing}
@@ -134,13 +144,13 @@ const details = ({ id }) => html`<a class="raw" href=${toTask(id)}>Task details<
 /** @type {(view: StepView, task: TaskView) => Html} */
 function taskPanel({ step, tasks }, task) {
   const { index, page, why } = /** @type {LoadedStep} */ (loaded());
-  const item = [...(page ?? []), ...tasks].find((one) => one.index === index)?.item;
+  const listed = [...(page ?? []), ...tasks].find((one) => one.index === index);
   return html`
     ${fanOut(step) ? html`<div class="heading">
-      <h2><small>${step.all_nodes ? "Node" : "Item"}</small> ${step.all_nodes ? task.spec.rules?.step?.node : named(item ?? index)}</h2> ${state(task.state)} ${details(task)}
+      <h2><small>${step.all_nodes ? "Node" : "Item"}</small> ${step.all_nodes ? listed?.node ?? task.spec.rules?.step?.node : named(listed?.item ?? index)}</h2> ${state(task.state)} ${details(task)}
     </div>` : nothing}
     ${task.progress && !task.finished_ms ? html`<p>${progress(task.progress)}</p>` : nothing}
-    ${task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}`;
+    ${listed?.gate ? html`<p>${gateDetails(listed)}</p> ${task.result === "null" ? nothing : result(task)}` : task.attempts.length > 0 ? html`${tries(task)} ${outcome(task)}` : html`<p>${advice(why?.reason ?? task.note ?? "")}</p>`}`;
 }
 
 /** @type {(view: StepView) => Html} */
@@ -159,7 +169,7 @@ function items(view) {
     <th scope="row"><a class="open select" href=${toSelection({ step: view.step.name, item: task.index })} aria-current=${task.index === selected ? "step" : nothing}>
       ${all_nodes ? task.node : html`<span class="dim">[${task.index}]</span> ${named(task.item ?? "")}`}</a></th>
     <td>${state(task.state)}</td>
-    <td class="wide dim" title=${task.reason ?? task.result ?? nothing}>${task.reason ? named(task.reason) : task.progress ? progress(task.progress) : task.result ? html`<code>${task.result}</code>` : nothing}</td>
+    <td class="wide dim" title=${task.reason ?? task.result ?? nothing}>${task.gate ? gateDetails(task) : task.reason ? named(task.reason) : task.progress ? progress(task.progress) : task.result ? html`<code>${task.result}</code>` : nothing}</td>
     <td class="number">${duration(task, now())}</td>
     <td class="bar wide">${barOf(task)}</td>
   </tr>`;

@@ -37,7 +37,7 @@ export const s = {
 export const led = () => !s.lost && !s.unavailable && s.status?.health !== "no_leader";
 
 /** Returns the caller's grants for jobs, each as a phrase such as "run backup, db-*". */
-export const jobGrants = () => ["run", "view"].filter((grant) => s.me?.[grant]?.length > 0).map((grant) => `${grant} ${s.me[grant].join(", ")}`);
+export const jobGrants = () => ["run", "view", "approve"].filter((grant) => s.me?.[grant]?.length > 0).map((grant) => `${grant} ${s.me[grant].join(", ")}`);
 
 /** True if the caller has grants for jobs and no role. Such a caller can access only these jobs and their runs. */
 export const delegated = () => s.me?.role === "denied" && jobGrants().length > 0;

@@ -4,10 +4,11 @@ import { chosen, outcome, result, tries } from "./attempts.js";
 import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isRun, moment, plural, span, title, when } from "./format.js";
+import { approvalFacts, openSignals } from "./gates.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { operatorActions } from "./resume.js";
-import { parameters, steps } from "./run.js";
+import { isSuspended, parameters, runNote, steps, workspace } from "./run.js";
 import { BAD, CAN, state } from "./states.js";
 import { stepPanel, stepTask } from "./step.js";
 import { canStart, delegated, s } from "./store.js";
@@ -30,14 +31,15 @@ export function task() {
   const { id, spec } = view;
   const run = isRun(spec);
   // The page of a run already offers what these commands do.
-  const redundant = run && /^taskd (job status|task retry) \w+$/.test(why.remedy ?? "");
+  const redundant = run && /^taskd (job status \w+|task retry \w+|task signal .+)$/.test(why.remedy ?? "");
   return html`<article data-id=${id}>
     <header>
-      <h1 tabindex="-1"><small>${run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(view.state)} ${view.archived ? archivedTag : nothing}
+      <h1 tabindex="-1"><small>${spec.rules?.workflow ? "Workflow" : run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(isSuspended() ? "suspended" : view.state)} ${view.archived ? archivedTag : nothing}
       <span class="acts">${actions(view)}</span>
     </header>
-    ${why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
+    ${isSuspended() ? suspension(why) : why.reason ? html`<p class="why">${advice(why.reason, redundant ? null : why.remedy)}</p>` : nothing}
     ${acknowledgment(view)}
+    ${run ? html`${runNote(why.reason)} ${openSignals()}` : nothing}
     ${view.archived ? html`<p class="acknowledged dim">This ${run ? "run" : "task"} exists only in the archive and can no longer be changed.</p>` : nothing}
     ${run ? steps() : nothing}
     <div class="columns">
@@ -62,6 +64,13 @@ function actions(view) {
     ${job && view.finished_ms && canStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
     ${!job && view.finished_ms && spec.origin && !spec.origin.triggered ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
+}
+
+/** The hint names the task that has the traceback. */
+function suspension({ reason = "", remedy = "" }) {
+  const [, hint, decision] = /^(.*?)(?:; see taskd task show (\w+))?$/s.exec(remedy);
+  return html`<div class="gate approval"><p>${advice(reason, hint)}</p>
+    ${decision ? html`<span class="acts"><a class="button" href=${toTask(decision)}>View the error</a></span>` : nothing}</div>`;
 }
 
 function acknowledgment({ acknowledged }) {
@@ -93,19 +102,21 @@ function facts({ id, spec, submitted_ms, not_before_ms, waits_for, state: now_, 
   const run = command(spec);
   const { retries, origin, labels, rules } = spec;
   const { job, step } = rules ?? {};
-  const rest = [spec.run_timeout_ms && `${span(spec.run_timeout_ms)} per ${job ? "run" : "attempt"}`, spec.priority && `priority ${spec.priority}`, ...(rules?.limits ?? []).map(({ key, max }) => `${key} ≤ ${max}`)];
+  const rest = [spec.run_timeout_ms && `${span(spec.run_timeout_ms)} per ${job || rules?.workflow ? "run" : "attempt"}`, spec.priority && `priority ${spec.priority}`, ...(rules?.limits ?? []).map(({ key, max }) => `${key} ≤ ${max}`)];
   const payload = !run && !job && typeof spec.payload === "string" && spec.payload;
   const jobName = job ?? step?.job;
   return factList([
     ["Job", jobName && html`<a href=${toJob(jobName)}>${jobName}</a>`],
-    ["Run", step && html`<a href=${toStep(step)}><code>${step.run.slice(0, 12)}</code></a>, step ${step.step}`],
+    ["Run", step && html`<a href=${toStep(step)}><code>${step.run.slice(0, 12)}</code></a>, ${step.step ? html`step ${named(step.step)}` : "decision"}`],
     ["Command", run && html`<code>${quote(run.argv)}</code>`],
     ["Payload", payload && html`<code>${payload.slice(0, 2_000)}</code>`],
-    ["Kind", !job && `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`],
+    ["Kind", !job && (rules?.workflow || step?.gate ? spec.kind : `${spec.kind}, ${retries.max ? `up to ${retries.max + 1} attempts` : "no retries"}`)],
     ["Schedule", origin && html`${delegated() ? origin.schedule : html`<a href=${toSchedule(origin.schedule)}>${origin.schedule}</a>`}${origin.backfill ? ", backfill" : origin.triggered ? ", triggered manually" : ""}`],
     ["Scheduled for", origin?.backfill && moment(origin.tick_ms)],
     ["Submitted", html`${when(submitted_ms, now())}, ${span(now() - submitted_ms)} ago${spec.owner ? html` by ${named(spec.owner)}` : nothing}`],
     ["Duration", duration({ started_ms: run_started_ms, finished_ms }, now())],
+    ["Workspace", workspace()],
+    ...approvalFacts(),
     ["Resumed", s.run?.round > 0 && plural(s.run.round, "time")],
     ["Tasks", isRun(spec) && !delegated() && html`<a href=${(finished_ms && s.status?.archive ? toHistory : toTasks)({ run: id })}>All tasks of this run</a>`],
     ["Not before", ["scheduled", "retrying"].includes(now_) && not_before_ms && `${clock(not_before_ms)}, in ${span(not_before_ms - now())}`],

@@ -41,6 +41,7 @@ files![
     "form.js",
     "format.js",
     "frame.js",
+    "gates.js",
     "graph.js",
     "jobs.js",
     "keys.js",

@@ -36,7 +36,7 @@ interface Attempt {
 interface TaskSpec {
   origin?: { schedule: string; tick_ms: number } | null;
   owner?: string | null;
-  rules?: { job?: string | null; worker?: boolean; step?: { node?: string | null } | null } | null;
+  rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; step?: { job?: string; node?: string | null } | null } | null;
 }
 
 interface TaskView {
@@ -121,6 +121,7 @@ interface StepOutline {
 }
 
 interface RunSummary extends Timed {
+  backfill_ms?: number;
   id: string;
   owner?: string | null;
   submitted_ms: number;
@@ -135,6 +136,9 @@ interface JobView {
   schedules: string[];
   recent: RunSummary[];
   commands?: Record<string, string[]>;
+  awaiting_approval?: RunSummary[];
+  workspace_bytes?: number;
+  node_by_node?: boolean;
   timeout_ms?: number | null;
 }
 
@@ -142,7 +146,16 @@ interface JobList {
   jobs: JobView[];
 }
 
+interface Received {
+  by?: string | null;
+  at_ms: number;
+  rejected: boolean;
+}
+
 interface StepTask extends Timed {
+  submitted_ms: number;
+  gate?: { signal?: string; wait_ms?: number; excludes_owner?: boolean; received?: Received };
+  may_signal?: boolean;
   id: string;
   index: number;
   item?: string | null;

@@ -13,6 +13,7 @@ declare module "*/api.js" {
   export function now(): number;
   export function get<T>(path: string, query?: Query): Promise<T>;
   export function post<T>(path: string, body?: object): Promise<T>;
+  export function put(path: string, json: string): Promise<unknown>;
   export function remove(path: string): Promise<unknown>;
   export function part(name: string): string;
 }
@@ -51,6 +52,7 @@ declare module "*/orders.js" {
   export function agreed(question: string, details: string | Html, yes: string, bad: boolean): Promise<boolean>;
   export function attempt(work: () => Promise<void>): Promise<void>;
   export function became(action: string, result: BulkDone, withHistory?: BulkPage): void;
+  export function confirmed(dialog: HTMLDialogElement): Promise<boolean>;
   export function tell(words: string, more?: { bad?: boolean }): void;
 }
 
@@ -69,7 +71,7 @@ declare module "*/parts.js" {
   export function named(text: string | number | undefined): Html;
   export function nothing(why: string | Html, more?: string | Html): Html;
   export function order(action: string, value: string, label: string, owner?: string | null): Html;
-  export function paramList(params?: Record<string, string>): Html;
+  export function paramList(params?: Record<string, string>, tick_ms?: number): Html;
   export function progress(progress: Progress): Html;
   export function some<T>(name: string, all: T[], urgent: (one: T) => boolean): [shown: T[], more: Html];
   export function toHistory(filter: Query): string;

@@ -16,8 +16,10 @@ use tooling::{install, shell};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
+const APPROVAL: &str = "approval.test.mjs";
+
 /// The tests that need access rules.
-const WITH_TOKENS: [&str; 2] = ["delegation.test.mjs", "teams.test.mjs"];
+const WITH_TOKENS: [&str; 3] = [APPROVAL, "delegation.test.mjs", "teams.test.mjs"];
 
 /// Runs all tests.
 pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
@@ -35,14 +37,16 @@ pub(crate) fn run(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs only the smoke test and the test of the incident controls.
+/// Runs only the smoke test, and the tests of the incident controls and of an approval.
 pub(crate) fn smoke(workspace: &Workspace, args: &ClusterArgs) -> Result<()> {
     let (tests, interrupt) = prepare(workspace)?;
     with_cluster(single_node(args).start(workspace, &interrupt)?, |cluster| {
         let page = define_jobs(cluster, &tests)?;
         test(&tests, "smoke.test.mjs", &[("TASKD_PAGE", &page)])?;
         test(&tests, "incident.test.mjs", &[("TASKD_PAGE", &page)])
-    })
+    })?;
+    let cluster = single_node(args).prepare(workspace, &interrupt)?;
+    with_cluster(cluster, |cluster| with_tokens(cluster, &tests, &[APPROVAL]))
 }
 
 /// Runs only the tests of users who log in with tokens.
@@ -105,7 +109,13 @@ struct Token {
 }
 
 /// The tokens of [`with_tokens`], each with its grants. A test finds the token `run` in `TASKD_RUN_TOKEN`, and so on.
-const TOKENS: [(&str, &str); 3] = [("operator", ""), ("run", "run = 'restore'"), ("view", "view = 'report'")];
+const TOKENS: [(&str, &str); 5] = [
+    ("operator", ""),
+    ("run", "run = 'restore'"),
+    ("view", "view = 'report'"),
+    ("starter", "run = 'release'"),
+    ("approver", "approve = 'release'"),
+];
 
 /// Starts the node with access rules, and runs the tests that log in with its tokens.
 fn with_tokens(cluster: &mut Cluster, tests: &Path, files: &[&str]) -> Result<()> {

@@ -92,7 +92,12 @@ pub(super) fn runs<'a>(
             },
             elapsed(run.started_ms, run.finished_ms),
             run.owner.clone().unwrap_or_else(none),
-            run.params.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" "),
+            run.params
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .chain(run.backfill_ms.map(|ms| format!("(for {})", cron::rfc3339(ms))))
+                .collect::<Vec<_>>()
+                .join(" "),
         ];
         (Tone::of(run.state), cells)
     };

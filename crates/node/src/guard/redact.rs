@@ -107,6 +107,7 @@ pub(super) fn hide(response: &mut ApiResponse, caller: Viewer<'_>) {
             for job in &mut list.jobs {
                 job.schedules.clear();
                 job.recent.retain(|run| caller.reads_summary(&job.name, run));
+                job.awaiting_approval.retain(|run| caller.reads_summary(&job.name, run));
             }
         }
         ApiResponse::Trends(Ok(trends)) => {
@@ -175,7 +176,8 @@ fn configured(step: &mut TaskSpec, caller: Viewer<'_>) {
 /// Removes a job's commands, the parameters of other owners' runs, and the values in its parameters unless it is granted.
 fn definition(job: &mut JobView, caller: Viewer<'_>) {
     job.commands.clear();
-    for run in job.recent.iter_mut().filter(|run| !caller.reads_summary(&job.name, run)) {
+    let runs = job.recent.iter_mut().chain(&mut job.awaiting_approval);
+    for run in runs.filter(|run| !caller.reads_summary(&job.name, run)) {
         run.params.clear();
     }
     if caller.rights.sees_job(job.name.as_str()) {

@@ -158,16 +158,7 @@ impl Database {
 }
 
 fn job_run(run: &Task) -> JobRun {
-    let summary = RunSummary {
-        id: run.id,
-        state: run.state(),
-        owner: run.spec.owner.as_deref().map(str::to_owned),
-        submitted_ms: run.submitted_ms,
-        started_ms: run.started_ms(),
-        finished_ms: run.finished_ms,
-        params: proto::job::brief_params(&run.spec),
-    };
-    (run.order, summary)
+    (run.order, run.as_summary())
 }
 
 fn schedule_run(task: &Task) -> Option<ScheduleRun> {

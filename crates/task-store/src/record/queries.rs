@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::job::RunSummary;
 use proto::schedule::{Origin, RecentRun, Run};
 use proto::task::{AttemptEnd, Rate, TaskState};
 
@@ -194,6 +195,20 @@ impl Task {
             node: last.map(|attempt| attempt.node.clone()),
             detail: self.note.as_deref().map(str::to_owned).or(end),
         })
+    }
+
+    /// Returns a summary for the lists of the job that the task runs.
+    pub fn as_summary(&self) -> RunSummary {
+        RunSummary {
+            id: self.id,
+            state: self.state(),
+            owner: self.spec.owner.as_deref().map(str::to_owned),
+            submitted_ms: self.submitted_ms,
+            started_ms: self.started_ms(),
+            finished_ms: self.finished_ms,
+            backfill_ms: self.spec.origin.as_deref().filter(|it| it.backfill).map(|it| it.tick_ms),
+            params: proto::job::brief_params(&self.spec),
+        }
     }
 
     /// Returns state and duration of a finished task. None if it has not finished.

@@ -135,6 +135,7 @@ fn summary(run: &TaskView) -> RunSummary {
         submitted_ms: run.submitted_ms,
         started_ms: run.run_started_ms,
         finished_ms: run.finished_ms,
+        backfill_ms: run.spec.origin.as_deref().filter(|it| it.backfill).map(|it| it.tick_ms),
         params: run.params.clone(),
     }
 }

@@ -3,6 +3,7 @@
 mod access;
 mod all_nodes;
 mod backfill;
+mod canary;
 mod details;
 mod examples;
 mod gates;
