@@ -9,7 +9,19 @@ from datetime import date, timedelta
 from typing import Any
 
 import pytest
-from taskd_worker import App, Fail, Flow, RequestError, SignalTimeout, Snooze, TaskFailed, Testing, chain
+from taskd_worker import (
+    App,
+    Fail,
+    Flow,
+    RequestError,
+    RunStep,
+    SignalTimeout,
+    Snooze,
+    TaskFailed,
+    Testing,
+    chain,
+    context,
+)
 
 app = App("flows", typed=True)
 calls: list[object] = []
@@ -144,6 +156,36 @@ def test_ignored_tasks_finish_but_losers_are_cancelled(tasks: Testing) -> None:
 
     result_of(careless)
     assert [task.state for task in tasks.submitted[1:]] == ["cancelled", "succeeded", "succeeded"]
+
+
+def test_delays_and_snoozes_use_the_clock_and_a_step_knows_its_workflow() -> None:
+    @app.task
+    def check() -> None:
+        calls.append(context().step)
+        raise Snooze("10h")
+
+    @app.workflow
+    def impatient(flow: Flow) -> str:
+        steps = [flow.start("check", check.step()), flow.start("late", echo.using(delay="2d").step(0))]
+        return flow.first([*steps, flow.start_sleep("limit", "1d")]).name
+
+    handle = impatient.submit()
+    assert handle.result() == "limit"
+    assert calls == [RunStep(handle.id, "flows.impatient", "check", None)] * 3
+
+
+def test_late_signal_and_the_lock_of_the_workflow_are_rejected() -> None:
+    @app.workflow(lock="a")
+    def locked(flow: Flow) -> None:
+        with contextlib.suppress(SignalTimeout):
+            flow.signal("paid", timeout=1)
+        flow.run("work", echo.using(lock="a").step(0))
+
+    handle = locked.submit()
+    with pytest.raises(RuntimeError, match=r"suspended.*wait forever"):
+        handle.result()
+    with pytest.raises(RequestError, match="timed out"):
+        handle.signal("paid")
 
 
 def test_values_are_recorded_and_results_are_typed() -> None:

@@ -13,11 +13,13 @@ export interface Origin {
   readonly triggered: boolean;
 }
 
-/** The step of a job that a task belongs to. */
+/** The step of a job or a workflow that a task belongs to. */
 export interface RunStep {
   /** The ID of the run. */
   readonly run: string;
+  /** The name of the job, or the kind of the workflow. */
   readonly job: string;
+  /** Empty in a workflow function. */
   readonly name: string;
   /** The position of the item in `for_each`, starting at 0. */
   readonly index: number | undefined;
@@ -48,7 +50,7 @@ export interface Context {
   readonly headers: Readonly<Record<string, Json>>;
   /** The schedule that created the task or its run. */
   readonly origin: Origin | undefined;
-  /** The step of a job that the task belongs to. */
+  /** The step of a job or a workflow that the task belongs to. */
   readonly step: RunStep | undefined;
   /** The outcomes of the task's dependencies. Throws `Fail` if a result cannot be read. */
   readonly inputs: readonly Input[];

@@ -42,8 +42,10 @@ export function execute(
 ): Promise<Outcome> {
   const { kind, handler, retryOn, version } = definition;
   const replay = version && start.workflow ? new Replay(kind, start.workflow, version) : undefined;
-  if (version && replay && replay.version > version) {
-    const message = `${kind} needs version ${replay.version}, but this worker has ${version}`;
+  if (start.workflow && (start.workflow.version ?? 1) > (version ?? 0)) {
+    const message = version
+      ? `${kind} needs version ${start.workflow.version}, but this worker has ${version}`
+      : `this version of the app does not define ${kind} as a workflow`;
     return Promise.resolve({ outcome: "declined", retry_after_ms: OLD_VERSION_DELAY_MS, error: { message } });
   }
   let payload: Payload, args: unknown[], checkpoint: Json | undefined;
@@ -56,7 +58,9 @@ export function execute(
   } catch (error) {
     withScope(start, () => captureError(error));
     const message = clip(`invalid input: ${messageOf(error)}`, 512);
-    return Promise.resolve({ outcome: "failed", permanent: true, error: { message } });
+    // An earlier decision could read the input, so a deployment has broken the codec.
+    const permanent = start.workflow?.version === undefined;
+    return Promise.resolve({ outcome: "failed", permanent, error: { message } });
   }
 
   const { traceparent } = payload;
@@ -145,7 +149,7 @@ function createContext(
       tick: new Date(origin.tick_ms),
       triggered: origin.triggered ?? false,
     },
-    step: step && { run: step.run, job: step.job, name: step.step, index: step.index },
+    step: step && { run: step.run, job: step.job ?? step.workflow ?? "", name: step.step, index: step.index },
     get inputs() {
       return inputs.map((task) => inputOf(task, codec));
     },

@@ -6,9 +6,12 @@ import { type Codec, decode, encodeValue } from "./codec.js";
 import { TooLarge } from "./json.js";
 import { type TaskDocument, VALUE_BYTES_MAX, WORKFLOW_PAYLOAD_BYTES_MAX } from "./protocol.js";
 import type { Replay } from "./replay.js";
-import { type Call, documentOf, Group, Step } from "./steps.js";
+import { type Call, documentOf, singleTask, type Step } from "./steps.js";
 import { type Duration, milliseconds } from "./time.js";
 import { currentTraceparent } from "./trace.js";
+
+/** Ten years, the longest delay that the cluster accepts. */
+const DELAY_MS_MAX = 10 * 366 * 86_400_000;
 
 /** A step, a sleep or a wait for a signal that a workflow has started. */
 export interface Pending<R = unknown> {
@@ -40,9 +43,7 @@ export class Flow {
 
   /** Runs a task as a step, and resolves to its result. Rejects with `TaskFailed`. */
   run<R>(name: string, step: Step<R>): Promise<R> {
-    const result = this.start(name, step).result();
-    this.#replay.ignored.set(result, name);
-    return result;
+    return this.start(name, step).result();
   }
 
   /** Starts a task as a step without waiting for it. */
@@ -51,11 +52,10 @@ export class Flow {
       const call = singleCall(name, step);
       if (this.#replay.claim(name, call.definition.kind))
         this.#replay.addStep({ name, task: stepDocument(name, call) });
+      this.#replay.required.add(name);
       return call.client.codec;
     });
-    const pending = this.#pending<R>(name, codec);
-    this.#replay.ignored.set(pending, name);
-    return pending;
+    return this.#pending(name, codec);
   }
 
   /** Waits for a time, without occupying a worker. */
@@ -109,6 +109,7 @@ export class Flow {
     const members = new Map(this.#members(steps).map((member) => [member.name, member]));
     const names = [...members.keys()];
     if (names.length === 0) replay.abort(new TypeError("flow.first() needs at least one step"));
+    for (const name of names) replay.required.delete(name);
     // The Python SDK derives the same name.
     const record = `first:${createHash("sha256").update(names.join("\n")).digest("hex").slice(0, 32)}`;
     const winner = (): string => JSON.parse(replay.values.get(record) as string) as string;
@@ -144,7 +145,6 @@ export class Flow {
 
   #pending<R>(name: string, codec: Codec | undefined): Pending<R> {
     const result = async (): Promise<R> => {
-      this.#replay.ignored.delete(pending);
       await this.#replay.wait("all", [name]);
       const json = this.#replay.result(name);
       return this.#replay.read(() => decode(json, codec) as R);
@@ -158,7 +158,6 @@ export class Flow {
     const members = this.#replay.attempt(() => {
       if (!Array.isArray(steps) || !steps.every((step: Pending) => this.#started.has(step)))
         throw new TypeError("expected an array of results of flow.start()");
-      for (const step of steps) this.#replay.ignored.delete(step);
       return [...steps] as P[];
     });
     return members ?? [];
@@ -167,13 +166,14 @@ export class Flow {
 
 /** Converts a duration to positive milliseconds. `due - now` is negative if the time has passed. */
 function delayMs(duration: Duration, name: string): number {
-  return typeof duration === "number" && duration <= 0 ? 1 : Math.max(milliseconds(duration, name), 1);
+  const ms = typeof duration === "number" && duration <= 0 ? 0 : milliseconds(duration, name);
+  if (ms > DELAY_MS_MAX) throw new RangeError(`${name} exceeds the limit of 10 years`);
+  return Math.max(ms, 1);
 }
 
 function singleCall(name: string, step: Step): Call {
-  const [call, ...others] = step instanceof Step ? step.parts : [];
-  if (!call || call instanceof Group || call.piped || others.length > 0)
-    throw new TypeError(`the step ${name} must be a single task.step(...)`);
+  const call = singleTask(step);
+  if (!call) throw new TypeError(`the step ${name} must be a single task.step(...)`);
   return call;
 }
 

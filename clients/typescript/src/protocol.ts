@@ -47,7 +47,7 @@ export interface Start {
   locked?: boolean;
   failure?: { id: string; state: string; error?: RemoteError };
   origin?: { schedule: string; tick_ms: number; triggered?: boolean };
-  step?: { run: string; job: string; step: string; index?: number };
+  step?: { run: string; job?: string; workflow?: string; step: string; index?: number };
   /** Set for a decision of a workflow. */
   workflow?: History;
 }
@@ -152,6 +152,8 @@ export interface TaskDocument {
   on_failure_kind?: string;
   workflow?: true;
   run_timeout?: string;
+  lock?: string[];
+  limit?: Record<string, number>;
 }
 
 export interface Submission extends TaskDocument {

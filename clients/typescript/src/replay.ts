@@ -7,7 +7,7 @@
 import v8 from "node:v8";
 
 import { decodeResult } from "./codec.js";
-import { currentAttempt } from "./context.js";
+import { currentAttempt, detached } from "./context.js";
 import { checkStepName } from "./definition.js";
 import { describeError, Fail, SignalTimeout, TaskFailed } from "./errors.js";
 import { clip } from "./json.js";
@@ -25,8 +25,12 @@ const FOREIGN =
 /** The fake timers of test runners replace the method later. */
 const nextTick = process.nextTick.bind(process);
 
-/** The kinds that have caused a warning about their size. */
-const largeKinds = new Set<string>();
+const warnings = new Set<string>();
+
+function warnOnce(message: string): void {
+  if (!warnings.has(message)) process.emitWarning(message);
+  warnings.add(message);
+}
 
 interface Waiter {
   mode: "all" | "any";
@@ -49,8 +53,8 @@ export class Replay {
   readonly id: string;
   readonly version: number;
   readonly values: Map<string, string>;
-  /** The started tasks that the function has not waited for, by their `Pending` or promise. A success waits for them. */
-  readonly ignored = new Map<unknown, string>();
+  /** The started tasks that are not part of `flow.first`. A success waits for them. */
+  readonly required = new Set<string>();
   readonly #kind: string;
   readonly #undelivered: StepRecord[];
   readonly #delivered = new Map<string, StepRecord>();
@@ -63,7 +67,11 @@ export class Replay {
   readonly #added = { values: [] as [string, string][], cleanups: [] as Cleanup[], steps: [] as NewStep[] };
   #addedBytes = 0;
   #count: number;
-  /** Set as soon as the function has settled or has made a mistake. */
+  /** Set when the function has returned. Branches that it has not awaited can still be running. */
+  #returned: { result: unknown } | undefined;
+  /** Waits for the required tasks after the function has returned. */
+  readonly #lastWaiter: Waiter = { mode: "all", missing: new Set(), resolve: () => undefined };
+  /** Set as soon as the workflow has an outcome, or the function has made a mistake. */
   #end: { result: unknown } | { error: unknown } | undefined;
   /** Set while the function of a value runs. */
   #interrupt: (() => void) | undefined;
@@ -84,10 +92,8 @@ export class Replay {
     for (const name of this.values.keys()) this.#kinds.set(name, "value");
     const texts = [...this.values.values(), ...steps.map(({ result = "" }) => result)];
     const bytes = texts.reduce((sum, text) => sum + text.length, 0);
-    if ((2 * this.#count > STEPS_MAX || 2 * bytes > HISTORY_BYTES_MAX) && !largeKinds.has(kind)) {
-      largeKinds.add(kind);
-      process.emitWarning(`a workflow ${kind} has used half of its 1,000 steps or its 2 MiB of history`);
-    }
+    if (2 * this.#count > STEPS_MAX || 2 * bytes > HISTORY_BYTES_MAX)
+      warnOnce(`a workflow ${kind} has used half of its 1,000 steps or its 2 MiB of history`);
   }
 
   /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
@@ -100,9 +106,6 @@ export class Replay {
     this.#end = { result: undefined };
     if (!end) return { ...decision, wait: this.#condition() };
     if ("error" in end) return { ...decision, steps: [], outcome: this.#failure(end.error) };
-    const finished = new Set([...this.#delivered.values(), ...this.#undelivered].map(({ name }) => name));
-    const unfinished = [...this.ignored.values()].filter((name) => !finished.has(name));
-    if (unfinished.length > 0) return { ...decision, wait: { all: unfinished } };
     try {
       return { ...decision, steps: [], outcome: { result: encode(end.result) ?? "null" } };
     } catch (error) {
@@ -211,28 +214,33 @@ export class Replay {
     const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
     // A branch can fail long before the function awaits it, which is not an unhandled rejection.
     const promises: Promise<unknown>[] = [];
-    const stopHook = v8.promiseHooks.onInit((promise, awaited) => {
-      if (currentAttempt.getStore() !== scope) return;
-      promises.push(promise);
-      this.ignored.delete(awaited);
+    const stopHook = v8.promiseHooks.onInit((promise) => {
+      if (currentAttempt.getStore() === scope) promises.push(promise);
     }) as () => void;
+    // Only foreign work can settle one of them during a value's function, or after the replay.
+    let isOver = false;
+    const onSettled = (): void =>
+      isOver ? warnOnce(`the workflow ${this.#kind} ${FOREIGN}`) : this.#interrupt?.();
     try {
       // A tick runs after the microtasks only if a microtask has requested it.
       await Promise.resolve();
       currentAttempt.run(scope, () => void this.#run(call));
       do {
         await new Promise((resolve) => nextTick(resolve));
-        for (const promise of promises.splice(0)) promise.catch(() => undefined);
-      } while (!this.#end && ((await this.#deliverValue()) || this.#deliverOutcomes()));
+        detached(() => promises.splice(0).forEach((promise) => void promise.then(onSettled, onSettled)));
+        // The promises that have already settled report that now.
+        await Promise.resolve();
+      } while (!this.#end && ((await this.#deliverValue()) || (!this.#succeed() && this.#deliverOutcomes())));
     } finally {
       stopHook();
+      nextTick(() => (isOver = true));
     }
   }
 
   async #run(call: () => unknown): Promise<void> {
     try {
       const result = await call();
-      this.attempt(() => (this.#end = { result }));
+      this.attempt(() => (this.#returned = { result }));
     } catch (error) {
       this.attempt(() => this.abort(error));
     }
@@ -243,7 +251,7 @@ export class Replay {
     if (!value) return false;
     if (!this.values.has(value.name)) {
       try {
-        this.record(value.name, await Promise.race([this.#interruption(), value.compute()]));
+        this.record(value.name, await this.#compute(value));
       } catch (error) {
         this.abort(error);
       }
@@ -253,15 +261,25 @@ export class Replay {
     return true;
   }
 
-  /** Rejects when the flow is used during a value's function, which may then be waiting for the flow forever. */
-  #interruption(): Promise<never> {
-    return new Promise((_, reject) => {
+  /** Calls a value's function. Rejects if the flow is used meanwhile, because the function may then wait forever. */
+  #compute(value: Value): Promise<string> {
+    return new Promise((resolve, reject) => {
       this.#interrupt = () => {
         const error = new Error(`the function of flow.value() uses the flow, or the workflow ${FOREIGN}`);
         this.abort(error);
         reject(error);
       };
+      value.compute().then(resolve, reject);
     });
+  }
+
+  /** Ends the replay if the function has returned and the required tasks have finished. Returns true in that case. */
+  #succeed(): boolean {
+    if (!this.#returned) return false;
+    this.#lastWaiter.missing = new Set([...this.required].filter((name) => !this.#delivered.has(name)));
+    if (this.#lastWaiter.missing.size > 0) this.#waiters.add(this.#lastWaiter);
+    else this.#end ??= this.#returned;
+    return this.#end !== undefined;
   }
 
   /** Delivers outcomes until one of them resumes the function. Returns false if none does. */
@@ -302,7 +320,7 @@ export class Replay {
     const error = describeError(cause);
     if (!(cause instanceof TaskFailed)) return { error, step };
     const message = clip(`step ${step} failed: ${cause.message}`, 512);
-    return { error: { type: cause.type, message, traceback: cause.traceback || error.traceback }, step };
+    return { error: { ...error, type: cause.type, message }, step };
   }
 
   #charge(entry: object, steps: number): void {

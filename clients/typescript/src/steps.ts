@@ -113,6 +113,16 @@ export function group<R>(steps: Iterable<Step<R>>): Group<R> {
   return new Group(Array.from(steps, checked));
 }
 
+/**
+ * Returns the task of a `task.step()`, or `undefined` for anything else.
+ *
+ * @internal
+ */
+export function singleTask(step: unknown): Call | undefined {
+  const [call, ...others] = step instanceof Step ? step.parts : [];
+  return call instanceof Group || call?.piped || others.length > 0 ? undefined : call;
+}
+
 function checked<R>(step: Step<R>): Step<R> {
   if (!(step instanceof Step))
     throw new TypeError("expected a step: use task.step(), task.pipe() or chain()");

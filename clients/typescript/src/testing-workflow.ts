@@ -16,6 +16,10 @@ import type {
 import { HISTORY_BYTES_MAX, STEPS_MAX } from "./replay.js";
 import { milliseconds } from "./time.js";
 
+// The cluster's charges for an entry of the history, and for an error.
+const ITEM_BYTES = 100;
+const ERROR_BYTES = 750;
+
 /**
  * The final state of a task, a gate or a workflow.
  *
@@ -36,7 +40,12 @@ export interface Final {
  */
 export interface Host {
   /** Submits a task, or a decision if there is a history. Returns a function that cancels it. */
-  submit(task: Submission, history: History | undefined, onFinished: (final: Final) => void): () => void;
+  submit(
+    task: Submission,
+    name: string,
+    history: History | undefined,
+    onFinished: (final: Final) => void,
+  ): () => void;
   setTimer(delayMs: number, callback: () => void): void;
   conclude(final: Final): void;
 }
@@ -95,6 +104,8 @@ export class Run {
       throw new RequestError(`the signal ${name} has already been sent with another value`, 409);
     if (this.#isConcluded || this.#signals.size >= STEPS_MAX)
       throw new RequestError(`the workflow ${this.#task.id} accepts no more signals`, 409);
+    if (this.#finished.get(name)?.kind === "signal")
+      throw new RequestError(`the wait for the signal ${name} has timed out`, 409);
     this.#signals.set(name, text);
     if (this.#unfinished.get(name)?.kind === "signal")
       this.#finishStep(name, { state: "succeeded", result: text });
@@ -125,7 +136,7 @@ export class Run {
   #decide(): void {
     this.#wait = undefined;
     const { id, kind, payload, priority } = this.#task;
-    this.#submit({ kind, worker: true, payload, priority }, (final) => this.#apply(final), {
+    this.#submit("", { kind, worker: true, payload, priority }, (final) => this.#apply(final), {
       run: id,
       version: this.#version,
       values: Object.fromEntries(this.#values),
@@ -142,21 +153,31 @@ export class Run {
       return;
     }
     const { version, values, cleanups, steps, wait, outcome } = decision;
+    const held = steps.flatMap(({ task }) => keysOf(task)).find((key) => keysOf(this.#task).includes(key));
+    if (held !== undefined) {
+      this.#bug = {
+        message: `a step would wait forever for the lock or limit ${held}, which its workflow holds`,
+      };
+      return;
+    }
     this.#version ??= version;
     for (const [name, text] of Object.entries(values)) {
       this.#values.set(name, text);
-      this.#historyBytes += Buffer.byteLength(text);
+      this.#charge(name, text);
     }
     this.#cleanups.push(...cleanups);
+    for (const { name, task } of cleanups) this.#charge(name, task.payload);
     for (const step of steps) this.#startStep(step);
     if (outcome) this.stop({ ...outcome, state: "error" in outcome ? "failed" : "succeeded" });
     this.#wait = wait;
   }
 
   #startStep({ name, task, signal, sleep_ms, timeout_ms }: NewStep): void {
-    this.#unfinished.set(name, { name, kind: task?.kind ?? (signal ? "signal" : "sleep"), id: newId() });
+    const kind = task?.kind ?? (signal ? "signal" : "sleep");
+    this.#unfinished.set(name, { name, kind, id: newId() });
+    this.#charge(name, kind);
     const finish = (final: Final): void => this.#finishStep(name, final);
-    if (task) this.#submit(task, finish);
+    if (task) this.#submit(name, task, finish);
     else if (signal && this.#signals.has(name))
       finish({ state: "succeeded", result: this.#signals.get(name) });
     else if (sleep_ms) this.#host.setTimer(sleep_ms, () => finish({ state: "succeeded" }));
@@ -167,17 +188,26 @@ export class Run {
     const step = this.#unfinished.get(name);
     if (this.#outcome || !step) return;
     this.#unfinished.delete(name);
-    this.#finished.set(name, { ...step, ...final });
-    this.#historyBytes += Buffer.byteLength(final.result ?? "");
+    // The history has no tracebacks.
+    this.#finished.set(name, {
+      ...step,
+      ...final,
+      error: final.error && { ...final.error, traceback: undefined },
+    });
+    this.#historyBytes += final.state === "succeeded" ? Buffer.byteLength(final.result ?? "") : ERROR_BYTES;
     // A decision that is being applied continues afterward.
     if (this.#wait) this.#continue();
+  }
+
+  #charge(name: string, content: string): void {
+    this.#historyBytes += ITEM_BYTES + Buffer.byteLength(name + content);
   }
 
   #cleanUp(outcome: Final): void {
     for (let cleanup = this.#cleanups.pop(); cleanup; cleanup = this.#cleanups.pop()) {
       const { name, task, on } = cleanup;
       if (on === "failure" && outcome.state === "succeeded") continue;
-      return this.#submit(task, ({ state, error }) => {
+      return this.#submit(name, task, ({ state, error }) => {
         const message = `cleanup ${name} failed: ${error?.message ?? state}`;
         if (state !== "succeeded") this.#outcome = { state: "failed", error: { ...error, message } };
       });
@@ -187,14 +217,18 @@ export class Run {
     this.#host.conclude(outcome);
   }
 
-  #submit(task: TaskDocument, then: (final: Final) => void, history?: History): void {
-    const cancel = this.#host.submit({ ...task, id: newId() }, history, (final) => {
+  #submit(name: string, task: TaskDocument, then: (final: Final) => void, history?: History): void {
+    const cancel = this.#host.submit({ ...task, id: newId() }, name, history, (final) => {
       this.#cancellers.delete(cancel);
       then(final);
       this.#continue();
     });
     this.#cancellers.add(cancel);
   }
+}
+
+function keysOf(task: TaskDocument | undefined): string[] {
+  return [...(task?.lock ?? []), ...Object.keys(task?.limit ?? {})];
 }
 
 function newId(): string {

@@ -54,6 +54,8 @@ interface Entry {
   outcome?: TaskResult & Final;
   /** Set for a workflow. */
   run?: Run;
+  /** Set for the tasks of a workflow. */
+  step?: Start["step"];
   /** Set for a decision. */
   history?: History | undefined;
   /** The error that dependents inherit, if this task or one of its dependencies failed. */
@@ -108,6 +110,18 @@ export class TestBackend implements Backend, Testing {
     do await this.#runDue();
     while (this.#fireTimer(untilMs));
     this.#nowMs = Math.max(this.#nowMs, untilMs);
+  }
+
+  #setTimer(delayMs: number, callback: () => void): void {
+    const dueMs = this.#nowMs + delayMs;
+    const position = this.#timers.findLastIndex((timer) => timer.dueMs > dueMs) + 1;
+    this.#timers.splice(position, 0, { dueMs, callback });
+  }
+
+  /** Lets a step of a workflow wait for the simulated clock. */
+  #defer(entry: Entry, delayMs: number): void {
+    this.#waiting.delete(entry);
+    this.#setTimer(delayMs, () => entry.outcome ?? this.#waiting.add(entry));
   }
 
   /** Advances the clock to the next timer. Returns false if there is none until `untilMs`. */
@@ -259,17 +273,15 @@ export class TestBackend implements Backend, Testing {
 
   #createRun(workflow: Entry): Run {
     return new Run(workflow.task, {
-      submit: (task, history, onFinished) => {
+      submit: (task, name, history, onFinished) => {
         const entry = this.#store(task, history ? workflow.after : []);
         entry.history = history;
+        entry.step = { run: workflow.task.id, workflow: workflow.task.kind, step: name };
+        if (task.delay) this.#defer(entry, milliseconds(task.delay, "delay"));
         entry.listeners.add(onFinished);
         return () => this.#cancel(entry);
       },
-      setTimer: (delayMs, callback) => {
-        const dueMs = this.#nowMs + delayMs;
-        const position = this.#timers.findLastIndex((timer) => timer.dueMs > dueMs) + 1;
-        this.#timers.splice(position, 0, { dueMs, callback });
-      },
+      setTimer: (delayMs, callback) => this.#setTimer(delayMs, callback),
       conclude: (final) =>
         ["succeeded", "cancelled"].includes(final.state)
           ? this.#finish(workflow, final)
@@ -322,20 +334,23 @@ export class TestBackend implements Backend, Testing {
       failure: entry.failure,
       checkpoint: entry.checkpoint,
       workflow: entry.history,
+      step: entry.step,
       inputs: entry.after.flatMap(({ outcome }) => outcome ?? []),
     };
     const report = (report: Report): void => {
       if (report.checkpoint === undefined) entry.progress = report;
       else entry.checkpoint = report.checkpoint;
     };
-    const { outcome, result, decision, error, permanent, snoozed } = await this.#runtime.execute(start, {
-      signal,
-      report,
-    });
+    const { outcome, result, decision, error, permanent, snoozed, retry_after_ms } =
+      await this.#runtime.execute(start, {
+        signal,
+        report,
+      });
     entry.running = undefined;
     entry.progress = {};
     if (signal.aborted) this.#finish(entry, { state: "cancelled" });
     else if (outcome === "succeeded") this.#finish(entry, { state: "succeeded", result, decision });
+    else if (snoozed && entry.step) this.#defer(entry, retry_after_ms || 1);
     else if (snoozed) {
       this.#waiting.add(entry);
       this.#snoozed.add(entry);

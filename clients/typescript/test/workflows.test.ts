@@ -1,6 +1,7 @@
 // Workflows in test mode. tests/workers runs them against a node.
 
 import assert from "node:assert/strict";
+import { on } from "node:events";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -8,6 +9,7 @@ import superjson from "superjson";
 import {
   App,
   chain,
+  context,
   Fail,
   type Flow,
   SignalTimeout,
@@ -137,16 +139,60 @@ describe("workflows in test mode", () => {
     assert.deepEqual(calls, ["3d", "4d", "5d"]);
   });
 
-  it("finishes the tasks that it never awaited, but cancels the losers of a race", async () => {
+  it("finishes the tasks that it never awaited, but cancels the losers of flow.first", async () => {
     const poll = app.task("poll", () => Promise.reject(new Snooze("1s")));
     await resultOf(async (flow) => {
       await flow.first([flow.start("lost-1", poll.step()), flow.start("won-1", echo.step(1))]);
-      await Promise.race([flow.run("lost-2", poll.step()), flow.run("won-2", echo.step(2))]);
-      flow.start("started", echo.step(3));
-      void flow.run("forgotten", echo.step(4));
+      flow.start("started", echo.step(2));
+      flow.run("caught", echo.step(3)).catch(() => undefined);
+      [4].forEach(async (n) => {
+        await flow.run("branch", echo.step(n));
+        await flow.run("continued", echo.step(await flow.value("next", () => n + 1)));
+        await flow.signal("never");
+      });
     });
-    assert.deepEqual(calls, [1, 2, 3, 4]);
-    assert.equal(tasks.submitted.filter(({ state }) => state === "cancelled").length, 2);
+    assert.deepEqual(calls, [1, 2, 3, 4, 5]);
+    assert.equal(tasks.submitted.filter(({ state }) => state === "cancelled").length, 1);
+  });
+
+  it("applies the simulated clock to delays and snoozes, and tells a step its workflow", async () => {
+    const poll = app.task("poll", () => {
+      calls.push(context().step);
+      throw new Snooze("10h");
+    });
+    const [winner, id] = await resultOf(async (flow) => {
+      const steps = [
+        flow.start("poll", poll.step()),
+        flow.start("late", echo.using({ delay: "2d" }).step(0)),
+      ];
+      return [(await flow.first([...steps, flow.startSleep("limit", "1d")])).name, flow.id];
+    });
+    assert.equal(winner, "limit");
+    assert.deepEqual(
+      calls,
+      Array(3).fill({ run: id, job: tasks.submitted[0]?.kind, name: "poll", index: undefined }),
+    );
+  });
+
+  it("rejects a late signal, and a step that needs the workflow's lock", async () => {
+    const locked = app.workflow("locked", { lock: "a" }, async (flow) => {
+      await flow.signal("paid", { timeout: 1 }).catch(() => undefined);
+      await flow.run("work", echo.using({ lock: "a" }).step(0));
+    });
+    const handle = await locked.submit();
+    await assert.rejects(handle.result(), /suspended.*wait forever/);
+    await assert.rejects(handle.signal("paid"), { status: 409 });
+  });
+
+  it("is suspended if a deployment breaks the codec", async () => {
+    const codec = { serialize: String, deserialize: (json: unknown): unknown => json };
+    const other = new App("other", { codec });
+    other.testing();
+    const handle = await other
+      .workflow("wait", (flow, date: Date) => flow.sleep(String(date), 1))
+      .submit(new Date());
+    codec.deserialize = () => assert.fail("unknown type");
+    await assert.rejects(handle.result(), /suspended.*unknown type/);
   });
 
   it("records a value once, with the codec, and lets it submit tasks", async () => {
@@ -187,6 +233,8 @@ describe("workflows in test mode", () => {
     [/awaits something other/, () => sleep(1)],
     [/awaits something other/, (flow) => Promise.all([flow.sleep("a", 1), sleep(1)])],
     [/awaits something other/, (flow) => Promise.race([flow.value("a", () => sleep(50)), sleep(1)])],
+    [/awaits something other/, (flow) => (void sleep(1), flow.value("a", () => sleep(50)))],
+    [/10 years/, (flow) => flow.sleep("a", "4000d")],
     [/uses the flow/, (flow) => flow.value("a", () => flow.sleep("b", 1))],
     [/no clock/, (flow) => flow.value("a", () => Promise.reject(new Error("no clock")))],
     [/4096 bytes/, (flow) => flow.value("a", () => "x".repeat(4096))],
@@ -216,6 +264,16 @@ describe("workflows in test mode", () => {
       assert.deepEqual(calls, []);
     });
   }
+
+  it("never lets a timer win a race, and warns about it", async () => {
+    const warnings = on(process, "warning");
+    const winner = resultOf((flow) =>
+      Promise.race([flow.sleep("pause", "1d").then(() => "flow"), sleep(1, "timer")]),
+    );
+    assert.equal(await winner, "flow");
+    const expected = `${tasks.submitted[0]?.kind} awaits something other`;
+    for await (const [warning] of warnings) if (String(warning).includes(expected)) break;
+  });
 
   it("reports a wait that cannot end", async () => {
     await assert.rejects(

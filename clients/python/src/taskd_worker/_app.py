@@ -21,7 +21,6 @@ from ._handler import Handler, RetryOn, RetryPolicy
 from ._job import Job
 from ._kinds import KIND
 from ._options import Options
-from ._submit import Call
 from ._task import Task
 from ._testing import TestMode
 from ._transport import Transport
@@ -217,8 +216,7 @@ class App:
         full_name = re.sub(r"[._]", "-", f"{self.name}-{name}".lower())
         if not _SCHEDULE_NAME.fullmatch(full_name):
             raise ValueError(f"invalid schedule name {full_name!r}: expected up to 63 letters, digits or '-'")
-        call = step._parts[0] if isinstance(step, Step) and len(step._parts) == 1 else None
-        if not isinstance(call, Call) or call.piped or call.spec.values.keys() & {"key", "at"}:
+        if (call := Step._single(step)) is None or call.spec.values.keys() & {"key", "at"}:
             raise ValueError(f"schedule {full_name} requires a single task.step(...) without key or at")
         _json.limited(f"{{{call.arguments}}}", f"the payload of {full_name}", _SCHEDULE_PAYLOAD_BYTES_MAX)
         policy = _json.dumps({"cron": cron, "zone": tz, "overlap": overlap, "misfire": misfire})

@@ -32,12 +32,14 @@ class Origin:
 
 @dataclass(frozen=True)
 class RunStep:
-    """The step of a job that a task belongs to."""
+    """The step of a job or a workflow that a task belongs to."""
 
     run: str
     """The ID of the run."""
     job: str
+    """The name of the job, or the kind of the workflow."""
     name: str
+    """Empty in a workflow function."""
     index: int | None
     """The position of the item in `for_each`, starting at 0."""
 
@@ -95,9 +97,12 @@ class Context:
 
     @property
     def step(self) -> RunStep | None:
-        """The step of a job that the task belongs to, or None."""
-        step = self._start.get("step")
-        return RunStep(step["run"], step["job"], step["step"], step.get("index")) if step else None
+        """The step of a job or a workflow that the task belongs to, or None."""
+        if not (step := self._start.get("step")):
+            return None
+        return RunStep(
+            step["run"], step.get("job") or step.get("workflow", ""), step["step"], step.get("index")
+        )
 
     @property
     def inputs(self) -> list[Input]:

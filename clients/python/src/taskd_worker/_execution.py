@@ -109,6 +109,8 @@ class _Attempt:
         try:
             if (handler := self._app._tasks.get(context.kind)) is None:
                 raise Declined(f"this version of the app does not define {context.kind}")
+            if context._start.get("workflow") and "workflow" not in handler._spec.values:
+                raise Declined(f"this version of the app does not define {context.kind} as a workflow")
             invocation = handler._prepare(context)
             self._name, self._retry = invocation.name, invocation.retry
             return invocation

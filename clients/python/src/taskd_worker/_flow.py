@@ -65,7 +65,7 @@ class Flow:
             call = _single_call(name, step)
             if self._replay.claim(name, call.spec.kind):
                 self._replay.add("steps", {"name": name, "task": _document(name, call)})
-        self._replay.ignored.add(name)
+        self._replay.required.add(name)
         return Pending(self._replay, name, call.decode_result)
 
     def sleep(self, name: str, duration: Duration) -> None:
@@ -106,7 +106,7 @@ class Flow:
     def first(self, steps: Iterable[Pending[R]]) -> Pending[R]:
         """Returns the step that finishes first, even if it fails. The others run until the workflow ends."""
         replay, members = self._replay, {member.name: member for member in self._members(steps)}
-        replay.ignored.difference_update(members)
+        replay.required.difference_update(members)
         # The TypeScript SDK derives the same name.
         record = "first:" + hashlib.sha256("\n".join(members).encode()).hexdigest()[:32]
         with replay.operation():
@@ -158,8 +158,7 @@ def _delay(duration: Duration, name: str) -> int:
 
 
 def _single_call(name: str, step: object) -> Call:
-    call = step._parts[0] if isinstance(step, Step) and len(step._parts) == 1 else None
-    if not isinstance(call, Call) or call.piped:
+    if (call := Step._single(step)) is None:
         raise TypeError(f"the step {name!r:.140} must be a single task.step(...), but is {step!r:.80}")
     return call
 

@@ -31,6 +31,12 @@ class Step(Generic[R_co]):
         """The async variant of `submit`."""
         return (await Group([self]).asubmit())[0]
 
+    @staticmethod
+    def _single(step: object) -> Call | None:
+        """Returns the task of a `task.step(...)`, or None for anything else."""
+        call = step._parts[0] if isinstance(step, Step) and len(step._parts) == 1 else None
+        return call if isinstance(call, Call) and not call.piped else None
+
     def _add(self, nodes: list[Node], after: Sequence[int], passing: str | None) -> int:
         """Appends the tasks to `nodes`, and returns the position of the last one."""
         for part in self._parts:

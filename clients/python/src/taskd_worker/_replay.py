@@ -43,7 +43,7 @@ class Replay:
         self.id: str = history["run"]
         self.version: int = history.get("version", version)
         self.values: dict[str, str] = dict(history.get("values", {}))
-        self.ignored: set[str] = set()
+        self.required: set[str] = set()
         """The started tasks that are not part of a race. A success waits for them."""
         self._kind = kind
         steps, cleanups = history.get("steps", ()), history.get("cleanups", ())
@@ -66,7 +66,7 @@ class Replay:
         """Calls the function and returns the decision. Raises the exception of a bug in the function."""
         try:
             result = self._call(function)
-            if unfinished := sorted(self.ignored - self._finished.keys()):
+            if unfinished := sorted(self.required - self._finished.keys()):
                 self._decision.setdefault("wait", {"all": unfinished})
             if "wait" not in self._decision:
                 self._decision["outcome"] = {"result": encode(result) or "null"}
@@ -184,7 +184,6 @@ class Replay:
         if isinstance(error, TaskFailed):
             message = f"step {name} failed: {error.message or error.state}"
             details.update(type=error.type, message=_json.truncated(message, 512))
-            details["traceback"] = error.traceback or details["traceback"]
         return {"error": details} if name is None else {"error": details, "step": name}
 
     def _charge(self, entry: object) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 
 from . import _execution
 from ._context import Context
+from ._duration import milliseconds
 from ._testing_workflow import Run
 
 UNFINISHED = ("blocked", "queued", "scheduled", "running")
@@ -134,6 +135,8 @@ class Queue:
                 record.blockers += 1
             elif dependency.state != "succeeded":
                 self.cancel(record, dependency)
+        if "step" in spec and "delay" in spec:
+            self._defer(record, milliseconds(spec["delay"], "delay"))
         self._enqueue(record)
         return {"id": id}
 
@@ -184,6 +187,7 @@ class Queue:
                 "retries_left": record.spec.get("retries", 0) + 1 + record.snoozes - record.attempts,
                 "submitted_ms": record.submitted_ms,
                 "failure": record.spec.get("failure"),
+                "step": record.spec.get("step"),
                 "workflow": record.spec.get("history"),
                 "checkpoint": record.reported.get("checkpoint"),
                 "inputs": [self.records[id].outcome() for id in record.spec.get("after", ())],
@@ -203,7 +207,10 @@ class Queue:
         elif end.get("snoozed"):
             record.state, record.end = "scheduled", {}
             record.snoozes += 1
-            self._snoozed.append(record)
+            if "step" in record.spec:
+                self._defer(record, max(end["retry_after_ms"], 1))
+            else:
+                self._snoozed.append(record)
         elif context.retries_left and not end["permanent"]:
             record.state = "blocked"
             self._enqueue(record)
@@ -227,6 +234,17 @@ class Queue:
             else:
                 self.cancel(dependent, record)
         record.on_finished()
+
+    def _defer(self, record: Record, delay_ms: int) -> None:
+        """Lets a step of a workflow wait for the simulated clock."""
+
+        def release() -> None:
+            if record.state == "scheduled":
+                record.state = "blocked"
+                self._enqueue(record)
+
+        record.state = "scheduled"
+        self.set_timer(delay_ms, release)
 
     def _report(self, context: Context, fields: dict[str, Any]) -> None:
         self.records[context.id].reported.update(fields)

@@ -18,6 +18,10 @@ if TYPE_CHECKING:
 Outcome = dict[str, Any]
 
 
+# The cluster's charges for an entry of the history, and for an error.
+_ITEM_BYTES = 100
+_ERROR_BYTES = 750
+
 # The options that a workflow passes to its decisions.
 _INHERITED = {"kind", "payload", "priority", "after"}
 
@@ -61,6 +65,8 @@ class Run:
             raise RequestError(f"the signal {name} has already been sent with another value", 409)
         if self._record.is_finished or len(self._signals) >= STEPS_MAX:
             raise RequestError(f"the workflow {self._record.id} accepts no more signals", 409)
+        if self._finished.get(name, {}).get("kind") == "signal":
+            raise RequestError(f"the wait for the signal {name} has timed out", 409)
         self._signals[name] = text
         if self._unfinished.get(name, {}).get("kind") == "signal":
             self._finish_step(name, {"state": "succeeded", "result": text})
@@ -100,7 +106,7 @@ class Run:
             "steps": [*self._finished.values(), *self._unfinished.values()],
         }
         inherited = {name: value for name, value in self._record.spec.items() if name in _INHERITED}
-        self._submit({**inherited, "history": history}, self._apply)
+        self._submit("", {**inherited, "history": history}, self._apply)
 
     def _apply(self, end: Outcome) -> None:
         if self._outcome is not None:
@@ -111,10 +117,19 @@ class Run:
             else:
                 self.bug = str(failure_of(end))
             return
+        tasks = [step.get("task", {}) for step in decision.get("steps", ())]
+        if held := _keys(self._record.spec).intersection(key for task in tasks for key in _keys(task)):
+            self.bug = (
+                f"a step would wait forever for the lock or limit {min(held)}, which its workflow holds"
+            )
+            return
         self._history.setdefault("version", decision["version"])
-        self._values.update(decision.get("values", {}))
-        self._history_bytes += sum(len(text.encode()) for text in decision.get("values", {}).values())
-        self._cleanups += decision.get("cleanups", ())
+        for name, text in decision.get("values", {}).items():
+            self._values[name] = text
+            self._charge(name, text)
+        for cleanup in decision.get("cleanups", ()):
+            self._cleanups.append(cleanup)
+            self._charge(cleanup["name"], cleanup["task"]["payload"])
         for step in decision.get("steps", ()):
             self._start_step(step["name"], step)
         if outcome := decision.get("outcome"):
@@ -125,8 +140,9 @@ class Run:
         task = step.get("task")
         kind = task["kind"] if task else "signal" if "signal" in step else "sleep"
         self._unfinished[name] = {"name": name, "kind": kind, "id": os.urandom(16).hex()}
+        self._charge(name, kind)
         if task:
-            self._submit(task, lambda outcome: self._finish_step(name, outcome))
+            self._submit(name, task, lambda outcome: self._finish_step(name, outcome))
         elif kind == "signal" and name in self._signals:
             self._finish_step(name, {"state": "succeeded", "result": self._signals[name]})
         elif delay := step.get("sleep_ms") or step.get("timeout_ms"):
@@ -135,11 +151,17 @@ class Run:
 
     def _finish_step(self, name: str, outcome: Outcome) -> None:
         if self._outcome is None and (step := self._unfinished.pop(name, None)):
-            self._finished[name] = {**step, **outcome}
-            self._history_bytes += len(outcome.get("result", "").encode())
+            # The history has no tracebacks.
+            error = {**outcome.get("error", {}), "traceback": None}
+            self._finished[name] = {**step, **outcome, "error": error}
+            has_failed = outcome["state"] != "succeeded"
+            self._history_bytes += _ERROR_BYTES if has_failed else len(outcome.get("result", "").encode())
             # A decision that is being applied continues afterward.
             if self._wait is not None:
                 self._continue()
+
+    def _charge(self, name: str, content: str) -> None:
+        self._history_bytes += _ITEM_BYTES + len((name + content).encode())
 
     def _clean_up(self, outcome: Outcome) -> None:
         def finished(end: Outcome) -> None:
@@ -150,18 +172,23 @@ class Run:
         while self._cleanups:
             cleanup = self._cleanups.pop()
             if cleanup["on"] == "always" or outcome["state"] != "succeeded":
-                self._submit(cleanup["task"], finished)
+                self._submit(cleanup["name"], cleanup["task"], finished)
                 return
         if not self._record.is_finished:
             self._queue.conclude(self._record, outcome["state"], outcome)
 
-    def _submit(self, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:
+    def _submit(self, name: str, spec: dict[str, Any], then: Callable[[Outcome], None]) -> None:
         id = os.urandom(16).hex()
 
         def finished() -> None:
             then(self._tasks.pop(id).outcome())
             self._continue()
 
-        self._queue.submit(id, spec)
+        step = {"run": self._record.id, "workflow": self._record.spec["kind"], "step": name}
+        self._queue.submit(id, {**spec, "step": step})
         self._tasks[id] = self._queue.records[id]
         self._tasks[id].on_finished = finished
+
+
+def _keys(spec: dict[str, Any]) -> set[str]:
+    return {*spec.get("lock", ()), *spec.get("limit", ())}

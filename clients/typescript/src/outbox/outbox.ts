@@ -5,7 +5,7 @@ import { randomUUID } from "node:crypto";
 import type { App } from "../app.js";
 import type { Settings } from "../client/settings.js";
 import { Handle } from "../handle.js";
-import { documentOf, Group, Step } from "../steps.js";
+import { documentOf, singleTask, type Step } from "../steps.js";
 import { currentTraceparent } from "../trace.js";
 import { Database, type DatabaseClient, type DatabasePool } from "./database.js";
 import type { Log } from "./delivery.js";
@@ -41,9 +41,8 @@ export class Outbox {
 
   /** Inserts a task or a workflow in the transaction of `client`, without contacting the cluster. */
   async add<R>(client: DatabaseClient & { totalCount?: never }, step: Step<R>): Promise<Handle<R>> {
-    const [call, ...others] = step instanceof Step ? step.parts : [];
-    if (!call || call instanceof Group || call.piped || others.length > 0)
-      throw new TypeError("an outbox accepts a single task.step(), but no chain, group or pipe");
+    const call = singleTask(step);
+    if (!call) throw new TypeError("an outbox accepts a single task.step(), but no chain, group or pipe");
     if (isPool(client)) {
       throw new TypeError(
         "a Pool would insert the row outside your transaction: pass the client from pool.connect() that ran BEGIN",

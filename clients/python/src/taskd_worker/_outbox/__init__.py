@@ -82,7 +82,6 @@ class Outbox:
 
 
 def _call_of(step: object) -> Call:
-    call = step._parts[0] if isinstance(step, Step) and len(step._parts) == 1 else None
-    if not isinstance(call, Call) or call.piped:
+    if (call := Step._single(step)) is None:
         raise TypeError("an outbox accepts a single task.step(...), but no chain, group or pipe")
     return call
