@@ -2,7 +2,7 @@
 //!
 //! - [`cluster`] measures a local cluster.
 //! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js, and [`workers`] with those for
-//!   Python.
+//!   Python and with a workflow engine.
 //! - [`vip_machines`] compares taskd with keepalived on three machines that also run ZooKeeper.
 //! - [`install`] installs Debian packages, and [`owned`] and [`companion`] manage child processes.
 //! - [`cpu`] measures CPU time, and [`table`] formats figures and goals.
@@ -109,6 +109,8 @@ enum What {
     Peers(peers::Options),
     /// Python workers compared with Celery, Dramatiq and taskiq, which it installs
     Workers(Forwarded),
+    /// Python workflows of three steps compared with DBOS on PostgreSQL, which it installs
+    Workflows(Forwarded),
     /// Commands beside `xargs -P`, GNU parallel and Debian's task-spooler: rate, processor time, memory of supervisors
     Commands(commands::Options),
     /// The keeper beside Debian's ZooKeeper: writes a second, latency, memory, start
@@ -156,6 +158,7 @@ fn run(what: &What) -> Result<()> {
         What::Payloads(options) => payloads::run(workspace, options),
         What::Peers(options) => peers::run(workspace, options),
         What::Workers(forwarded) => workers::run(workspace, &forwarded.args),
+        What::Workflows(forwarded) => workers::run_workflows(workspace, &forwarded.args),
         What::Commands(options) => commands::run(workspace, options),
         What::Keeper(forwarded) => forwarded.launch(workspace, "conformance"),
         What::Vip(forwarded) => forwarded.launch(workspace, "chaos"),
@@ -177,6 +180,7 @@ mod tests {
             "bench peers --tasks 200 --quick --only noop,bullmq-fsync --taskd taskd",
             "bench payloads --tasks 100 --rounds 1 --keeper --taskd taskd",
             "bench workers --rounds 1 --only taskd Celery",
+            "bench workflows --rounds 1 --only DBOS",
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",
             "bench scale --sizes 3,5",

@@ -147,8 +147,7 @@ def run_rounds(
         for setup in selected:
             figures = measure_one(setup, options)
             rounds[setup.name].append(figures)
-            cells = ", ".join(f"{name} {report.cell(name, [value])}" for name, value in figures.items())
-            print(f"round {number}: {setup.name}: {cells}", flush=True)
+            print(f"round {number}: {setup.name}: {report.summary(figures)}", flush=True)
     return rounds
 
 

@@ -10,15 +10,16 @@ Rounds = Mapping[str, Sequence[Mapping[str, float]]]
 COLUMNS = {
     "one_by_one": "One by one (tasks/s)",
     "drain": "Backlog (tasks/s)",
+    "workflows": "Workflows/s",
     "p50": "Submit to result, p50 (ms)",
     "p99": "p99 (ms)",
     "memory": "Memory, PSS (MiB)",
     "processes": "Processes",
 }
-RATES = ("one_by_one", "drain")
+RATES = ("one_by_one", "drain", "workflows")
 
-# The bound on the ratio of taskd to each peer, by figure.
-Goals = Mapping[str, tuple[str, float]]
+# The bound on the ratio of taskd to each peer, by figure. None only prints the ratio.
+Goals = Mapping[str, tuple[str, float] | None]
 RELATIONS = {"At least": operator.ge, "At most": operator.le, "Below": operator.lt}
 GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1)}
 POOL_GOALS: Goals = {"drain": ("At least", 3), "memory": ("At most", 1)}
@@ -32,6 +33,10 @@ def spread(values: Sequence[float], style: str) -> str:
 
 def cell(figure: str, values: Sequence[float]) -> str:
     return spread(values, ".2f" if figure in ("p50", "p99") else ".0f")
+
+
+def summary(figures: Mapping[str, float]) -> str:
+    return ", ".join(f"{name} {cell(name, [value])}" for name, value in figures.items())
 
 
 def table(rounds: Rounds) -> list[str]:
@@ -53,16 +58,19 @@ def goals(rounds: Rounds, bounds: Goals) -> list[str]:
         return []
     lines = [f"| Scenario | {' | '.join(f'taskd ÷ {system}' for system in systems)} | Goal |"]
     lines.append("|---" * (len(systems) + 2) + "|")
-    for figure, (relation, bound) in bounds.items():
+    for figure, goal in bounds.items():
         ours = best(rounds, own, figure)
         ratios = [
             [this / other for this, other in zip(ours, best(rounds, names, figure), strict=True)]
             for names in systems.values()
         ]
-        medians = [statistics.median(each) for each in ratios]
-        verdict = "met" if all(RELATIONS[relation](median, bound) for median in medians) else "**missed**"
+        verdict = "None"
+        if goal:
+            relation, bound = goal
+            is_met = all(RELATIONS[relation](statistics.median(each), bound) for each in ratios)
+            verdict = f"{relation} {bound:g}, {'met' if is_met else '**missed**'}"
         cells = " | ".join(spread(each, ".2f") for each in ratios)
-        lines.append(f"| {COLUMNS[figure]} | {cells} | {relation} {bound:g}, {verdict} |")
+        lines.append(f"| {COLUMNS[figure]} | {cells} | {verdict} |")
     return lines
 
 

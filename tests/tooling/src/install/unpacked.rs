@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::process;
 
 use super::{FETCH_WITHIN, lock_apt, lock_directory, may_install};
@@ -46,6 +46,16 @@ impl Unpacked {
             output.stderr.trim()
         );
         Ok(Self { root })
+    }
+
+    /// Downloads and unpacks the PostgreSQL server, unless an earlier run has done so.
+    pub fn postgres(workspace: &Workspace) -> Result<Self> {
+        // The name of the server's package contains its version, which depends on the Debian release.
+        let mut apt = Command::new("apt-cache");
+        let depends = process::output(apt.args(["depends", "postgresql"]), FETCH_WITHIN)?;
+        let server = depends.stdout.split_whitespace().find(|word| word.starts_with("postgresql-"));
+        let server = server.context("apt does not list the package postgresql; run `apt-get update`")?;
+        Self::ensure(workspace, server)
     }
 
     /// Returns the location of a file, such as `usr/sbin/nginx`.

@@ -5,6 +5,7 @@
 - `async result(handle)` waits for the result.
 - `stored()` returns the number of stored results.
 
+The `workflows_` modules belong to `bench.workflows`, whose client describes them.
 `BENCH_PORT` is the server's port, and `BENCH_VARIANT` selects a configuration.
 """
 
