@@ -13,6 +13,7 @@ use crate::{install, sdks, shell};
 const PYTHON: &[&str] = &[
     "clients/python",
     "etc/container",
+    "examples/fulfillment",
     "examples/orders",
     "tests/acceptance/image",
     "tests/conformance/cron",
