@@ -18,6 +18,7 @@ pytest.register_assert_rewrite("conformance")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tasks", type=int, default=10_000, help="number of tasks in the long fault test")
+    parser.addoption("--workflows", type=int, default=1_000, help="size of the long workflow test")
     parser.addoption("--seed", type=int, help="seed of the fault tests (default: random)")
     parser.addoption("--sessions", type=int, default=1_000, help="number of workers in the scale test")
     parser.addoption("--backlog", type=int, default=100_000, help="number of tasks in the fairness test")

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use harness::{process, stats};
 
 use crate::install::{self, Unpacked};
@@ -17,17 +17,20 @@ const TYPESCRIPT: &str = "clients/typescript";
 const SUITES: &str = "tests/workers";
 const FRAMEWORKS: &str = "tests/workers/frameworks";
 
-const OTHER_SUITES: &str = "pytest --ignore test_conformance.py --ignore-glob *test_outbox*";
+const OTHER_SUITES: &str =
+    "pytest --ignore test_conformance.py --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
 
 /// The default suites: their names, directories and command lines. They mostly wait, so they run concurrently.
 const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
-    ("Python SDK and example", PYTHON, "pytest -c pyproject.toml . ../../examples/orders"),
+    ("Python SDK and examples", PYTHON, "pytest -c pyproject.toml . ../../examples"),
     ("Python wheels and quick start", PYTHON, "pytest -m slow tests/test_quick_start.py"),
     ("TypeScript SDK", TYPESCRIPT, "npm test"),
     ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
     ("SDK conformance", SUITES, "pytest test_conformance.py"),
     ("outbox", SUITES, "pytest test_outbox.py"),
     ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
+    ("workflows", SUITES, "pytest test_workflows.py"),
+    ("workflows under faults", SUITES, "pytest test_workflow_faults.py"),
     ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
 ];
 
@@ -74,14 +77,6 @@ pub(crate) fn package(
     Ok(())
 }
 
-fn install_postgres(workspace: &Workspace) -> Result<Unpacked> {
-    // The name of the server's package contains its version, which depends on the Debian release.
-    let depends = process::output(Command::new("apt-cache").args(["depends", "postgresql"]), SUITE_WITHIN)?;
-    let server = depends.stdout.split_whitespace().find(|word| word.starts_with("postgresql-"));
-    let server = server.context("apt does not list the package postgresql; run `apt-get update`")?;
-    Unpacked::ensure(workspace, server)
-}
-
 /// Installs the packages that `test_frameworks.py` needs, and returns the environment variables that locate them.
 fn install_frameworks(workspace: &Workspace) -> Result<[(&'static str, PathBuf); 2]> {
     let requirements = format!("{FRAMEWORKS}/requirements.txt");
@@ -104,7 +99,8 @@ impl Suites {
     /// Installs the programs and builds the TypeScript SDK.
     pub(crate) fn install(workspace: &Workspace) -> Result<Self> {
         let (python, haproxy) = (python(workspace)?, Unpacked::ensure(workspace, "haproxy")?);
-        let (pgbouncer, postgres) = (Unpacked::ensure(workspace, "pgbouncer")?, install_postgres(workspace)?);
+        let (pgbouncer, postgres) =
+            (Unpacked::ensure(workspace, "pgbouncer")?, Unpacked::postgres(workspace)?);
         build_typescript(workspace)?;
         Ok(Self { python, haproxy, pgbouncer, postgres })
     }

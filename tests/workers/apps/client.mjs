@@ -5,8 +5,6 @@ import { createInterface } from "node:readline";
 
 import { chain, group } from "taskd-worker";
 
-import { define } from "./handlers.mjs";
-
 const apps = new Map();
 
 function configure(tasks, { task, options }) {
@@ -40,13 +38,15 @@ async function call({ app, tasks }, request) {
       return app.handle(id).status();
     case "cancel":
       return app.handle(id).cancel();
+    case "signal":
+      return app.handle(id).signal(request.name, request.value);
   }
   throw new Error(`unknown call ${request.call}`);
 }
 
 for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line);
-  if (!apps.has(request.app)) apps.set(request.app, define(request.app));
+  if (!apps.has(request.app)) apps.set(request.app, (await import(`./${request.module}.mjs`)).define(request.app));
   call(apps.get(request.app), request)
     .then(
       (value) => ({ value: value ?? null }),

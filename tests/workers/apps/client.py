@@ -1,12 +1,12 @@
 """Calls the Python client for each JSON request on standard input. `client.mjs` accepts the same requests."""
 
+import importlib
 import json
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from handlers import define
 from taskd_worker import App, TaskFailed, chain, group
 
 apps: dict[str, tuple[App, dict[str, Any]]] = {}
@@ -42,6 +42,8 @@ def call(app: App, tasks: dict[str, Any], request: dict[str, Any]) -> Any:
             return {name: getattr(status, name) for name in ("state", "attempts", "percent", "message")}
         case "cancel":
             return app.handle(request["id"]).cancel()
+        case "signal":
+            return app.handle(request["id"]).signal(request["name"], request["value"])
     raise NotImplementedError(request["call"])
 
 
@@ -62,5 +64,5 @@ with ThreadPoolExecutor(64) as pool:
     for line in sys.stdin:
         received = json.loads(line)
         if received["app"] not in apps:
-            apps[received["app"]] = define(received["app"])
+            apps[received["app"]] = importlib.import_module(received["module"]).define(received["app"])
         pool.submit(respond, received)

@@ -126,7 +126,7 @@ def single_node(taskd: Path, directory: Path, settings: Settings) -> Node:
 
 
 class Cluster:
-    """Three nodes. `work_token` and `submit_token` each have one grant for `app`.
+    """Three nodes. `work_token` and `submit_token` each have one grant for `app`; `workflow_token` has both.
 
     The nodes use a new keeper, unless `settings` contains `coordination.hosts`.
     """
@@ -136,13 +136,14 @@ class Cluster:
     ) -> None:
         rules = f'operator = ["user:{os.getuid()}", "token:admin"]\n'
         tokens = {}
-        for name in ("admin", "work", "submit"):
+        for name in ("admin", "work", "submit", "work-submit"):
             created = json.loads(run([taskd, "token", "new", name, "-o", "json"]))
             tokens[name] = created["token"]
             rules += f'[token.{name}]\nsha256 = "{created["sha256"]}"\n'
-            rules += "" if name == "admin" else f'{name} = ["{app}.*"]\n'
+            rules += "".join(f'{grant} = ["{app}.*"]\n' for grant in name.split("-") if grant != "admin")
         self.work_token: str = tokens["work"]
         self.submit_token: str = tokens["submit"]
+        self.workflow_token: str = tokens["work-submit"]
         access = directory / "access.toml"
         access.write_text(rules)
         access.chmod(0o644)

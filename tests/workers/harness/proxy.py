@@ -26,6 +26,8 @@ class Proxy:
     def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
         self.dropped = 0
         self.body_bytes_max = math.inf
+        # Changes the body of each response.
+        self.rewrite: Callable[[bytes], bytes] = lambda body: body
         self._upstream_port = upstream_port
         self._drop = drop
         self._silent_until = 0.0
@@ -88,7 +90,8 @@ class Proxy:
             if self._drop(body):
                 self.dropped += 1
                 return
-            writer.write(head + body)
+            body = self.rewrite(body)
+            writer.write(CONTENT_LENGTH.sub(b"content-length: %d" % len(body), head) + body)
             await writer.drain()
 
     async def _reachable(self) -> None:

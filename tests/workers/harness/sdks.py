@@ -112,6 +112,8 @@ class Client:
 
     process: ClientProcess
     app: str
+    # The file in `apps` that defines the tasks.
+    module: str = "handlers"
 
     def submit(self, task: str, *args: object, **options: object) -> str:
         return str(self._call("submit", task=task, args=args, options=options))
@@ -140,8 +142,11 @@ class Client:
     def cancel(self, task: str) -> None:
         self._call("cancel", id=task)
 
+    def signal(self, task: str, name: str, value: object = None) -> None:
+        self._call("signal", id=task, name=name, value=value)
+
     def _call(self, call: str, **fields: object) -> Any:
-        return self.process.call({"app": self.app, "call": call, **fields})
+        return self.process.call({"app": self.app, "module": self.module, "call": call, **fields})
 
 
 class Project:

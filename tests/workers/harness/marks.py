@@ -1,0 +1,25 @@
+"""The records that the steps in `apps/workflows.py` append to a shared file, in the order of their calls."""
+
+import json
+from collections import defaultdict
+from pathlib import Path
+from typing import Any, NamedTuple
+
+
+class Mark(NamedTuple):
+    """One call of a step's handler."""
+
+    name: str
+    # `TASK.ATTEMPT`, which is also the result of the call.
+    call: str
+    # The argument that the workflow derived from earlier steps.
+    seen: Any
+
+
+def read_marks(directory: Path) -> dict[str, list[Mark]]:
+    """Returns the marks by the tag of their workflow."""
+    path, found = directory / "marks", defaultdict(list)
+    for line in path.read_text().split("\n")[:-1] if path.exists() else ():
+        tag, *fields = json.loads(line)
+        found[tag].append(Mark(*fields))
+    return found

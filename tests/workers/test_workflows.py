@@ -1,0 +1,333 @@
+"""Workflows of both SDKs against three nodes. Clients have only a `submit` grant, and no token has a role."""
+
+import contextlib
+import itertools
+import json
+import signal
+import sqlite3
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from conftest import provided
+from harness.cluster import Cluster, Node, Settings, single_node
+from harness.marks import read_marks
+from harness.outbox import Ledger
+from harness.postgres import Postgres
+from harness.processes import ROOT, Process, poll, run
+from harness.proxy import Proxy
+from harness.sdks import CLIENTS, PROCESS_POOL, RUNTIMES, SDKS, Client, ClientError, Project, Worker, sdk_of
+
+APP = "flows"
+SLOTS = 2
+numbers = itertools.count()
+
+
+@dataclass
+class Site:
+    """An app with a client and workers of one runtime."""
+
+    runtime: str
+    cluster: Cluster
+    project: Project
+    client: Client
+
+    def worker(self, version: int = 1, token: str | None = None, url: str | None = None) -> Worker:
+        url = url or ",".join(node.url for node in self.cluster.nodes)
+        token, env = token or self.cluster.workflow_token, {"SUITE_VERSION": str(version)}
+        flags = ("--concurrency", str(SLOTS))
+        return self.project.worker(
+            self.runtime, self.client.app, url, *flags, token=token, module="workflows", env=env
+        )
+
+    def submit(self, workflow: str, *args: object, **options: object) -> tuple[str, str]:
+        """Returns the ID of the workflow and the tag of its marks."""
+        tag = f"tag{next(numbers)}"
+        return self.client.submit(workflow, tag, *args, **options), tag
+
+    def marks(self, tag: str) -> list[str]:
+        return [mark.name for mark in read_marks(self.project.directory)[tag]]
+
+    def wait_for_mark(self, tag: str, name: str) -> None:
+        poll(f"the step {name} of {tag}", lambda: name in self.marks(tag))
+
+    def wait_for_reason(self, id: str, *texts: str) -> None:
+        """Waits until `task why` mentions all texts."""
+        why = ""
+
+        def is_explained() -> bool:
+            nonlocal why
+            why = json.dumps(self.cluster.leader().get(f"/v1/tasks/{id}/why"))
+            return all(text in why for text in texts)
+
+        with contextlib.suppress(TimeoutError):
+            poll("the reason", is_explained)
+        assert all(text in why for text in texts), why
+
+    def failure(self, id: str) -> ClientError:
+        with pytest.raises(ClientError) as raised:
+            self.client.result(id)
+        assert raised.value.name == "TaskFailed"
+        return raised.value
+
+
+def stop(worker: Worker, cluster: Cluster) -> None:
+    worker.wait_until(cluster.leader(), "ready")
+    worker.process.signal(signal.SIGTERM)
+    assert worker.process.wait() == 0
+
+
+@pytest.fixture(scope="module")
+def sites(
+    tmp_path_factory: pytest.TempPathFactory, taskd: Path, npm_package: Path
+) -> Iterator[dict[str, Site]]:
+    """The sites whose workers all tests share."""
+    directory = tmp_path_factory.mktemp("workflows")
+    settings: Settings = {"coordination.session_timeout": "20s", "election.hold_down": "1s"}
+    with contextlib.ExitStack() as stack:
+        cluster, project = Cluster(stack, taskd, directory, APP, settings), Project(stack, directory)
+        url = ",".join(node.url for node in cluster.nodes)
+        clients = {sdk: project.client(sdk, url, cluster.submit_token) for sdk in SDKS}
+        found = {
+            runtime: Site(
+                runtime, cluster, project, Client(clients[sdk_of(runtime)], f"{APP}.{runtime}", "workflows")
+            )
+            for runtime in RUNTIMES
+        }
+        for site in found.values():
+            site.worker()
+        yield found
+
+
+@pytest.fixture(params=SDKS)
+def site(request: pytest.FixtureRequest, sites: dict[str, Site]) -> Site:
+    return sites[request.param]
+
+
+@pytest.fixture
+def fresh(site: Site) -> Site:
+    """A site without workers."""
+    client = Client(site.client.process, f"{APP}.app{next(numbers)}", "workflows")
+    return Site(site.runtime, site.cluster, site.project, client)
+
+
+def test_concurrent_steps_replay_with_the_same_winner(site: Site) -> None:
+    id, tag = site.submit("race")
+    site.wait_for_mark(tag, "after-fast")
+    (site.project.directory / f"release-{tag}").touch()
+    assert site.client.result(id) == ["fast", ["held", "xx"]]
+    assert sorted(site.marks(tag)) == ["after-fast", "hold"]
+
+
+@pytest.mark.parametrize("site", [*SDKS, PROCESS_POOL], indirect=True)
+def test_early_signal_is_stored_and_cannot_change(site: Site) -> None:
+    id, tag = site.submit("order", delay="300ms")
+    for _ in range(2):
+        site.client.signal(id, "delivered", {"by": "pöst"})
+    with pytest.raises(ClientError, match="RequestError"):
+        site.client.signal(id, "delivered", {"by": "bike"})
+    result = site.client.result(id)
+    assert (result["delivery"], result["id"]) == ({"by": "pöst"}, id)
+    assert sorted(site.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
+    with pytest.raises(ClientError, match="ResultExpired"):
+        site.client.signal("f" * 32, "a/b ä?", None)
+
+
+def test_timeout_stays_the_outcome_after_a_late_signal(site: Site) -> None:
+    id, tag = site.submit("late")
+    site.wait_for_mark(tag, "waited")
+    with pytest.raises(ClientError, match="RequestError"):
+        site.client.signal(id, "answer", "late")
+    site.client.signal(id, "continue")
+    assert site.client.result(id) == "timeout"
+
+
+def test_finally_runs_only_at_the_end(site: Site) -> None:
+    id, tag = site.submit("guarded", lock=f"{site.client.app}.lock")
+    assert site.client.result(id) == "no funds"
+    assert site.marks(tag) == ["work", "release"]
+
+
+def test_waiting_workflows_have_no_attempt(site: Site) -> None:
+    ids = [site.submit("order")[0] for _ in range(2 * SLOTS)]
+    for id in ids:
+        site.wait_for_reason(id, "delivered")
+    assert site.cluster.leader().get(f"/v1/tasks?state=running&kind={site.client.app}.mark")["tasks"] == []
+    assert site.client.run("text", 1) == "x"
+    for id in ids:
+        site.client.signal(id, "delivered", id)
+    assert [result["delivery"] for result in site.client.results(ids)] == ids
+
+
+def test_failed_step_fails_the_workflow_after_its_cleanup(site: Site) -> None:
+    id, tag = site.submit("unlucky")
+    error = site.failure(id)
+    assert (error.state, error.type) == ("failed", "ValueError" if site.runtime == "python" else "RangeError")
+    assert "step charge failed: no funds" in error.message
+    assert site.marks(tag) == ["undo"]
+
+
+def test_cleanups_run_after_a_cancellation_and_a_timeout(site: Site) -> None:
+    id, tag = site.submit("holding")
+    site.wait_for_mark(tag, "hold")
+    site.client.cancel(id)
+    assert (site.failure(id).state, site.marks(tag)) == ("cancelled", ["hold", "undo", "close"])
+
+    # On a slow machine, the timeout can precede the first decision.
+    for seconds in (1, 4, 16):
+        id, tag = site.submit("holding", timeout=f"{seconds}s")
+        assert site.failure(id).state == "timed_out"
+        if site.marks(tag):
+            break
+    assert site.marks(tag)[-2:] == ["undo", "close"]
+
+
+def test_limits_warn_and_then_fail_clearly(fresh: Site) -> None:
+    worker = fresh.worker()
+    id, tag = fresh.submit("large", [600, 400], 0)
+    assert "limit of 1000 steps" in fresh.failure(id).message
+    assert fresh.marks(tag) == ["close"]
+    poll("the warning", lambda: "has used half of its 1,000 steps" in worker.process.output())
+
+    assert fresh.client.result(fresh.submit("large", [2, 1], 250_000)[0]) == [250_000] * 3
+    id, tag = fresh.submit("large", [5, 5, 1], 250_000)
+    assert "history" in fresh.failure(id).message
+    assert fresh.marks(tag) == ["close"]
+    stop(worker, fresh.cluster)
+
+
+def test_loop_continues_in_a_successor(site: Site) -> None:
+    _, tag = site.submit("loop", 3)
+    site.wait_for_mark(tag, "round-1")
+    assert site.marks(tag) == ["round-3", "round-2", "round-1"]
+
+
+def test_deployments_keep_versions_and_repair_suspended_workflows(fresh: Site) -> None:
+    bugs = {
+        "exception": "no such customer",
+        "kind": f"is now {fresh.client.app}.text",
+        "duplicate": "is used twice",
+        "submit": "cannot submit tasks",
+    }
+    worker = fresh.worker(1)
+    old, old_tag = fresh.submit("order")
+    converted, converted_tag = fresh.submit("converted")
+    fresh.wait_for_reason(converted, "as a workflow")
+    broken = {how: fresh.submit("broken", how, lock=f"{fresh.client.app}.{how}") for how in bugs}
+    fresh.wait_for_reason(old, "delivered")
+    for id, _ in broken.values():
+        fresh.wait_for_reason(id, "continue")
+    stop(worker, fresh.cluster)
+
+    worker = fresh.worker(2)
+    new, new_tag = fresh.submit("order")
+    fresh.client.signal(old, "delivered")
+    assert fresh.client.result(old)["token"][1] == 1
+    assert "survey" not in fresh.marks(old_tag)
+    assert fresh.client.result(converted) == [converted, f"{fresh.client.app}.converted", "where"]
+    assert fresh.marks(converted_tag) == []
+    fresh.wait_for_reason(new, "delivered")
+    for id, _ in broken.values():
+        fresh.client.signal(id, "continue")
+    for how, (id, _) in broken.items():
+        fresh.wait_for_reason(id, "suspended", bugs[how])
+    stop(worker, fresh.cluster)
+
+    worker = fresh.worker(1)
+    fresh.client.signal(new, "delivered")
+    fresh.wait_for_reason(new, "needs version 2")
+    assert "survey" not in fresh.marks(new_tag)
+
+    fixed = fresh.worker(3)
+    stop(worker, fresh.cluster)
+    assert fresh.client.result(new)["token"][1] == 2
+    assert fresh.marks(new_tag)[-2:] == ["survey", "close"]
+    for id, tag in broken.values():
+        assert (fresh.client.result(id), fresh.marks(tag)) == ("fixed", ["first", "second"])
+    stop(fixed, fresh.cluster)
+
+
+def test_worker_needs_a_submit_grant_for_the_steps(fresh: Site) -> None:
+    worker = fresh.worker(token=fresh.cluster.work_token)
+    id, tag = fresh.submit("guarded")
+    fresh.wait_for_reason(id, "suspended", "permission denied")
+    stop(worker, fresh.cluster)
+    worker = fresh.worker()
+    assert (fresh.client.result(id), fresh.marks(tag)) == ("no funds", ["work", "release"])
+    stop(worker, fresh.cluster)
+
+
+def test_discarded_result_fails_the_workflow(fresh: Site, stack: contextlib.ExitStack) -> None:
+    # A node discards a result only after its log has been overfull for 30 s, so the proxy simulates it.
+    proxy = stack.enter_context(contextlib.closing(Proxy(fresh.cluster.leader().port)))
+    proxy.rewrite = lambda body: body.replace(rb'"result":"\"xxx\""', b'"unavailable":"expired"')
+    worker = fresh.worker(url=proxy.url)
+    id, tag = fresh.submit("large", [1], 3)
+    assert "is not available" in fresh.failure(id).message
+    assert fresh.marks(tag) == ["close"]
+    stop(worker, fresh.cluster)
+
+
+def test_workflows_survive_a_leader_change(sites: dict[str, Site]) -> None:
+    waiting = [(site, *site.submit("order")) for site in sites.values()]
+    early = [(site, *site.submit("holding")) for site in sites.values()]
+    for site, id, _ in waiting:
+        site.wait_for_reason(id, "delivered")
+    cluster = site.cluster
+    leader = cluster.leader()
+    leader.stop(signal.SIGTERM)
+    cluster.leader()
+    leader.start()
+    for site, id, tag in waiting:
+        site.client.signal(id, "delivered", tag)
+        assert site.client.result(id)["delivery"] == tag
+        assert sorted(site.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
+    for site, id, tag in early:
+        (site.project.directory / f"release-{tag}").touch()
+        assert (site.client.result(id), site.marks(tag)) == (None, ["hold", "close"])
+    leader.wait_until_ready()
+
+
+@pytest.fixture(scope="module")
+def node(taskd: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    settings = {"coordination.session_timeout": "20s"}
+    with contextlib.closing(single_node(taskd, tmp_path_factory.mktemp("node"), settings)) as started:
+        yield started
+
+
+@pytest.mark.usefixtures("npm_package")
+def test_signal_reaches_a_workflow_that_is_still_a_row(
+    node: Node, stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    server = Postgres(stack, provided("TASKD_POSTGRES"), tmp_path / "postgres.log")
+    for sdk in SDKS:
+        ledger = Ledger(stack, tmp_path / sdk, server, node.url, sdk)
+        ledger.call("create")
+        # The second row resolves to the workflow of the first.
+        first, second = (ledger.add(task="approval", key="7") for _ in range(2))
+        ledger.call("signal", first, "unused", None)
+        ledger.call("signal", second, "approved", {"by": sdk})
+        ledger.start("run")
+        assert [ledger.result(first), ledger.result(second)] == [{"by": sdk}] * 2
+
+
+def test_example(node: Node, stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    example = ROOT / "examples/fulfillment"
+    env = {"TASKD_URL": node.url, "PYTHONPATH": f"{example}:{CLIENTS / 'python/src'}"}
+
+    def command(line: str, check: bool = True) -> str:
+        return run([sys.executable, example / "fulfillment.py", *line.split()], tmp_path, env, check)
+
+    assert command("place tea cup").startswith("order 1,")
+    command("deliver 1 post")
+    assert command("place tea unknown", check=False) == ""
+    assert command("place vase").startswith("order 2,")
+    line = [sys.executable, "-m", "taskd_worker", "run", "fulfillment:app"]
+    stack.callback(Process(line, tmp_path / "worker.log", env=env).close)
+    assert command("wait 1") == "2 parcels delivered by post\n"
+    with pytest.raises(RuntimeError, match="step pack-vase failed: vase is sold out"):
+        command("wait 2")
+    with contextlib.closing(sqlite3.connect(tmp_path / "fulfillment.db")) as db:
+        assert db.execute("SELECT * FROM payments").fetchall() == [(1, 1650, "paid"), (2, 3000, "refunded")]
