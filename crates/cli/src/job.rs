@@ -110,8 +110,7 @@ fn spec(args: &RunArgs, repeated: Option<&RunView>) -> Result<TaskSpec, String> 
     let payload = if params.is_empty() { String::new() } else { json!(params).to_string() };
     let mut spec = TaskSpec::new(job::KIND, payload.into_bytes());
     spec.rules.get_or_insert_default().job = Some(args.job.clone());
-    spec.rules.get_or_insert_default().repeats =
-        repeated.filter(|run| run.task.spec.origin.is_some()).map(|run| run.task.id);
+    spec.rules.get_or_insert_default().repeats = repeated.map(|run| run.task.id);
     spec.name.clone_from(&args.name);
     spec.idempotency_key.clone_from(&args.idempotency_key);
     spec.run_timeout_ms = args.timeout.map(proto::millis);

@@ -9,9 +9,11 @@ use crate::ClusterConfig;
 /// The clients of container engines.
 const ENGINES: [&str; 5] = ["docker", "docker-compose", "nerdctl", "podman", "podman-compose"];
 
-/// The beginnings of the names of programs in whose own syntax `{name}` is common.
-const BRACE_SYNTAX: [&str; 12] =
-    ["awk", "gawk", "mawk", "jq", "yq", "perl", "python", "node", "ruby", "sed", "xargs", "parallel"];
+/// The programs in whose own syntax `{name}` is common.
+const BRACE_SYNTAX: [&str; 14] = [
+    "awk", "borg", "gh", "gawk", "mawk", "jq", "yq", "perl", "python", "node", "ruby", "sed", "xargs",
+    "parallel",
+];
 
 /// The job and the step that a task belongs to. `None` for the task of a schedule.
 type Scope<'a> = Option<(&'a Job, &'a JobStep)>;
@@ -45,7 +47,7 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
     }
     let Ok(command) = serde_json::from_slice::<ExecPayload>(&task.payload) else { return Vec::new() };
     let words = words(&command.argv);
-    let has_braces = words.iter().any(|word| BRACE_SYNTAX.iter().any(|name| program(word).starts_with(name)));
+    let has_braces = words.iter().any(|word| has_brace_syntax(program(word)));
     let container = container_command(&words).map(|command| {
         format!(
             "{command} starts processes outside the task, so a cancellation, a timeout or the fence may not stop them, and \
@@ -59,6 +61,11 @@ fn warnings(task: &TaskSpec, scope: Scope<'_>) -> Vec<(&'static str, String)> {
         ("command", container),
     ];
     found.into_iter().filter_map(|(key, text)| Some((key, text?))).collect()
+}
+
+fn has_brace_syntax(program: &str) -> bool {
+    let unversioned = program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    BRACE_SYNTAX.contains(&program) || ["python", "perl"].contains(&unversioned)
 }
 
 /// Describes the first text that looks like a placeholder, but that nothing replaces. If the command `has_braces` of its own, only
@@ -155,6 +162,9 @@ mod tests {
                 "command = ['load', '{date}']",
                 "schedule.s.command: {date} is not replaced: a schedule has",
             ),
+            (schedule, "command = ['ssh', 'node1', 'load', '{date}']", "{date} is not replaced"),
+            (schedule, "command = ['borg', 'create', 'repo::{hostname}']", ""),
+            (schedule, "command = ['python3.12', '-c', 'print({a})']", ""),
             (schedule, "command = ['load']\nenv.DAY = '{tick}'", "schedule.s.env: {tick}"),
             (step, "command = ['docker', 'run', 'image']", "docker run starts processes outside"),
             (schedule, "command = ['sh', '-c', 'cd /a&&sudo /bin/podman run x']", "podman run starts"),

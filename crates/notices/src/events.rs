@@ -86,7 +86,9 @@ impl Notices {
             // The note of a run whose cleanups were skipped names the setups that remain in effect.
             let is_unclean = task.run.as_ref().is_some_and(|run| run.skips_cleanup) && task.note.is_some();
             let has_failed = state.is_failure() || is_unclean;
-            if !is_routed || !has_failed && state != TaskState::Succeeded {
+            // A ping for a past tick would report a schedule as healthy whose regular runs fail.
+            let has_succeeded = state == TaskState::Succeeded && !task.is_backfill();
+            if !is_routed || !has_failed && !has_succeeded {
                 continue;
             }
             let event = if has_failed { Event::Failed } else { Event::Succeeded };

@@ -203,11 +203,12 @@ pub(crate) fn scope_of(engine: &Engine, task: &Task) -> Scope {
 
 pub(crate) fn task_notice(engine: &Engine, event: Event, task: &Task, scope: &Scope, reason: &str) -> Notice {
     let name = || format!("task {}", label(task));
+    let series = scope.series().map(|it| if task.is_backfill() { format!("backfill of {it}") } else { it });
     Notice {
         task: Some(task.id()),
         schedule: scope.schedule.clone(),
         job: scope.job.clone(),
         node: task.attempts.last().map(|attempt| attempt.node.clone()),
-        ..new_notice(engine, event, scope.series().unwrap_or_else(name), reason)
+        ..new_notice(engine, event, series.unwrap_or_else(name), reason)
     }
 }

@@ -237,7 +237,7 @@ pub struct SyncResponse {
     pub cancel: Vec<AttemptId>,
     /// The ends that are stored and need not be repeated.
     pub acknowledged: Vec<AttemptId>,
-    /// The number of unfinished worker tasks of each kind that a relay has named and may submit. Set only for relays.
+    /// The number of queued or deferred worker tasks of each kind that a relay has named and may submit. Set only for relays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub backlog: Option<BTreeMap<String, u64>>,

@@ -137,7 +137,11 @@ impl Schedules {
         };
         let Some(mut record) = schedule.backfill.clone() else { return };
         count_finished(engine, &schedule, &mut record);
-        if let Err(error) = create_runs(engine, now, &schedule, &mut record, room) {
+        // Regular ticks get the room in the queue first, because they can be missed.
+        if record.next_ms.is_some() && self.has_stuck_tick(engine, &schedule.spec.task.kind) {
+            let reason = "a schedule of the same kind is waiting for room in the queue";
+            self.backfills.postponed.insert(key, reason.to_owned());
+        } else if let Err(error) = create_runs(engine, now, &schedule, &mut record, room) {
             self.backfills.postponed.insert(key, error.message);
         }
         for id in record.active_ms.iter().map(|tick| backfill_task(schedule.id, record.id, *tick)) {
@@ -206,7 +210,11 @@ fn start(
     room: &mut u64,
 ) -> Result<bool, ApiError> {
     let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
-    if schedule.backfill.as_ref().is_some_and(|record| record.id == new.id) {
+    if let Some(record) = schedule.backfill.as_ref().filter(|record| record.id == new.id) {
+        if range.ticks_ms.first() != Some(&record.progress.first_ms) {
+            let message = "the ID belongs to a backfill of another range; use a new ID";
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
         return Ok(false);
     }
     let record = plan(schedule, now, new, range)?;
@@ -290,12 +298,6 @@ fn create_runs(
         let id = backfill_task(schedule.id, record.id, tick);
         if engine.db().state_of(id).is_none() {
             let spec = run_spec(schedule, tick);
-            if let Some(waiting) = engine.db().waiting_duplicate(&spec) {
-                return Err(invalid(format!(
-                    "task {} has the same unique key and has not started",
-                    waiting.id()
-                )));
-            }
             engine.admit(room, &spec)?;
             engine.create(now, id, spec);
         }

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use proto::finding::{Finding, finding};
+use proto::schedule::Overlap;
+use proto::task::TaskState;
 use task_engine::{Engine, Now, bounded};
-use task_store::Schedule;
+use task_store::{Schedule, Task};
 
 use crate::Schedules;
 use crate::stalls::{StallCause, assigned_ms, run_spec};
@@ -15,7 +17,13 @@ impl Schedules {
         self.reported_stall(engine, now, schedule)?;
         let (cause, run) = self.stall(engine, now, schedule)?;
         let name = schedule.name();
+        let backfill = engine.db().unfinished_backfills(name).find(|it| it.state() == TaskState::Running);
+        let backfill = backfill.filter(|_| schedule.spec.overlap != Overlap::Allow).map(Task::id);
         let (problem, hint) = match (cause, run) {
+            (StallCause::Expired | StallCause::Waiting, _) if let Some(id) = backfill => (
+                format!("runs are waiting for task {id}, which runs a past tick"),
+                format!("if the task is hung, run taskd task cancel {id}"),
+            ),
             (StallCause::NoNode, Some(task)) if let Some(of) = task.step_of() => {
                 let (reason, hint) = engine.why_no_node(now, &task.spec);
                 let change = format!(

@@ -52,6 +52,10 @@ impl Budget {
     }
 }
 
+/// The error of a schedule that is [stuck](Turn::Stuck).
+const NO_ROOM: &str = "cannot create the task: the queue is full, the quota for its kind is exhausted (see taskd quota \
+    list), or the task log budget is exhausted";
+
 /// The remaining work of a schedule after a round in which its due times were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
@@ -67,7 +71,6 @@ impl Schedules {
     /// Creates the tasks of all schedules that are due. Call this only while this node is certainly the leader. `room` is the
     /// number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
     pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
-        self.advance_backfills(engine, now, room);
         let mut budget = Budget::default();
         let mut again = Vec::new();
         while !budget.is_spent()
@@ -78,6 +81,15 @@ impl Schedules {
             }
         }
         self.due.extend(again);
+        self.advance_backfills(engine, now, room);
+    }
+
+    /// Returns true if a schedule whose tasks have this kind is waiting for room to create one.
+    pub(crate) fn has_stuck_tick(&self, engine: &Engine, kind: &str) -> bool {
+        let stuck = self.errors.iter().filter(|(_, error)| *error == NO_ROOM);
+        stuck
+            .filter_map(|(key, _)| engine.db().schedule_at(*key))
+            .any(|it| !it.paused && it.spec.task.kind == kind)
     }
 
     /// Creates the tasks of a schedule that are due, because the schedule is about to be changed.
@@ -117,10 +129,8 @@ impl Schedules {
             Turn::Done => self.arm(engine, now, key),
             Turn::More => {}
             Turn::Stuck => {
-                let why = "cannot create the task: the queue is full, the quota for its kind is exhausted (see \
-                     taskd quota list), or the task log budget is exhausted";
-                if self.errors.insert(key, why.to_owned()).is_none() {
-                    report_ticks(engine, key, Event::Late, 1, None, why);
+                if self.errors.insert(key, NO_ROOM.to_owned()).is_none() {
+                    report_ticks(engine, key, Event::Late, 1, None, NO_ROOM);
                 }
                 self.set_tick(key, Some(now.at + TRY_AGAIN));
             }

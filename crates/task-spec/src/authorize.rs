@@ -177,7 +177,10 @@ fn check_granted(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
 
 /// Returns true if a run has only permitted options. The comparison also rejects options that later releases add.
 fn is_plain_run(spec: &TaskSpec, job: &JobName) -> bool {
+    // A stored repetition has the locks and the timeout of its schedule. A submission has no origin yet.
+    let inherited = Some(spec).filter(|it| it.origin.is_some() && it.rules().repeats.is_some());
     let plain = TaskSpec {
+        run_timeout_ms: inherited.and_then(|it| it.run_timeout_ms),
         name: spec.name.clone(),
         idempotency_key: spec.idempotency_key.clone(),
         origin: spec.origin.clone(),
@@ -185,6 +188,7 @@ fn is_plain_run(spec: &TaskSpec, job: &JobName) -> bool {
         rules: Some(Box::new(Rules {
             job: Some(job.clone()),
             repeats: spec.rules().repeats,
+            limits: inherited.map(|it| it.rules().limits.clone()).unwrap_or_default(),
             ..Rules::default()
         })),
         ..TaskSpec::new(job::KIND, spec.payload.clone())

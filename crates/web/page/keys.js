@@ -73,7 +73,7 @@ const onRow = (what) => () => {
 };
 
 const keys = {
-  "/": () => (s.view === "jobs" ? document.getElementById("job-search")?.select() : search()),
+  "/": () => (document.getElementById("job-search") ? document.getElementById("job-search").select() : search()),
   j: () => step(1),
   k: () => step(-1),
   x: () => s.view === "tasks" && here() && orders.mark(here()),

@@ -61,10 +61,13 @@ function actions(view) {
     ${live && CAN.cancel.includes(view.state) && !(step && delegated()) ? order("cancel", id, "Cancel", spec.owner, job) : nothing}
     ${operatorActions(view)}
     ${live && BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
-    ${job && view.finished_ms && canStart(job) ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
+    ${job && view.finished_ms && canStart(job) && !hasHiddenParams() ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
     ${!job && view.finished_ms && spec.origin && !spec.origin.triggered ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
 }
+
+/** A repetition would replace the parameters that the user may not read with their defaults. */
+const hasHiddenParams = () => s.job?.params?.length > 0 && Object.keys(s.run?.params ?? {}).length === 0;
 
 /** The hint names the task that has the traceback. */
 function suspension({ reason = "", remedy = "" }) {

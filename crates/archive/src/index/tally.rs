@@ -131,7 +131,10 @@ impl Tallies {
         let function = function_of(spec).map(|name| format!("{FUNCTION_PREFIX}{}/{name}", spec.kind));
         let names = [
             (Grouping::Job, spec.rules().job.as_ref().map(|job| job.as_str())),
-            (Grouping::Schedule, spec.origin.as_ref().map(|origin| origin.schedule.as_str())),
+            (
+                Grouping::Schedule,
+                spec.origin.as_ref().filter(|it| !it.backfill).map(|it| it.schedule.as_str()),
+            ),
             (Grouping::Kind, (!job::is_run(spec)).then_some(spec.kind.as_str())),
             (Grouping::Kind, function.as_deref()),
         ];

@@ -34,7 +34,7 @@ impl Core {
         });
         let failed = |moved: &Moved| {
             let task = moved.to.is_failure().then(|| db.get(moved.task))??;
-            let schedule = task.spec.origin.as_deref()?.schedule.clone();
+            let schedule = task.regular_origin()?.schedule.clone();
             Some(FeedEvent::ScheduleFailed(schedule, moved.task))
         };
         let moved = moved.flat_map(move |(at_ms, moved)| {

@@ -135,6 +135,9 @@ fn view(task: &mut TaskView, caller: Viewer<'_>) {
     if is_configured(&task.spec) {
         configured(&mut task.spec, caller);
     }
+    if !caller.owns(&task.spec) {
+        private_options(&mut task.spec);
+    }
     if caller.reads(&task.spec) {
         return;
     }
@@ -234,13 +237,13 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
         why.reason = format!("{}{progress} (details visible only to callers with a role)", why.state);
         why.remedy = None;
     }
-    let is_own = caller.reads(&task.spec);
-    if let Some(keys) = task.spec.rules().keys.as_ref().filter(|_| !is_own || is_configured(&task.spec)) {
+    let hides_keys = !caller.owns(&task.spec) || is_configured(&task.spec);
+    if let Some(keys) = task.spec.rules().keys.as_ref().filter(|_| hides_keys) {
         for key in [&keys.rate_key, &keys.fair, &keys.unique].into_iter().flatten() {
             why.reason = why.reason.replace(&format!("{key:?}"), HIDDEN);
         }
     }
-    if is_own {
+    if caller.reads(&task.spec) {
         return;
     }
     // The note of a run or step can quote items, results and the messages of other tasks.
@@ -277,6 +280,11 @@ fn spec(spec: &mut TaskSpec) {
         })
         .and_then(|payload| serde_json::to_vec(&payload).ok())
         .unwrap_or_default();
+    private_options(spec);
+}
+
+/// Removes the options that only the owner may read, even if a grant covers the task's content.
+fn private_options(spec: &mut TaskSpec) {
     spec.idempotency_key = None;
     if let Some(rules) = &mut spec.rules {
         rules.on_failure = None;

@@ -67,11 +67,19 @@ impl Engine {
         if !origin.backfill || spec.rules().repeats.is_none() {
             return Err("origin can be set only on tasks created by a schedule".to_owned());
         }
+        let name = &origin.schedule;
+        let Some(schedule) = self.db.schedule(name) else { return Ok(()) };
         // The run would hold the lock of an unrelated schedule.
-        match self.db.schedule(&origin.schedule).filter(|it| it.spec.task.rules().job != spec.rules().job) {
-            Some(other) => {
-                Err(format!("schedule {} no longer runs this job; start a new run instead", other.name()))
-            }
+        if schedule.spec.task.rules().job != spec.rules().job {
+            return Err(format!("schedule {name} no longer runs this job; start a new run instead"));
+        }
+        // A regular run would wait for all repetitions.
+        let other = self.db.unfinished_backfills(name).find(|it| it.spec.rules().repeats.is_some());
+        match other.filter(|_| schedule.spec.overlap != proto::schedule::Overlap::Allow) {
+            Some(other) => Err(format!(
+                "run {} is already repeating a run of schedule {name}; wait for it, or use taskd schedule backfill",
+                other.id()
+            )),
             None => Ok(()),
         }
     }

@@ -155,7 +155,8 @@ impl Engine {
                     "schedule.{name}: the schedule is removed, so its backfill starts no further runs"
                 ));
             }
-            let Some(oldest) = self.db.unfinished_runs(name).next() else { continue };
+            let mut runs = self.db.unfinished_runs(name).chain(self.db.unfinished_backfills(name));
+            let Some(oldest) = runs.next() else { continue };
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)
                     && self.db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))

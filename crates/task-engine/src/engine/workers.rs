@@ -42,6 +42,12 @@ const WAITS_PER_LEASE: u32 = 4;
 /// Number of problems that are retained for each worker, and that the status shows.
 const PROBLEMS_MAX: usize = 8;
 
+/// Number of relay sessions of one caller.
+const RELAYS_MAX: usize = 500;
+
+/// Number of outboxes that the relays of one caller report.
+const OUTBOXES_MAX: usize = 50;
+
 /// A worker's request that has passed validation.
 #[derive(Debug)]
 pub struct WorkerSync {
@@ -113,6 +119,12 @@ impl Engine {
             Some(_) => {}
             None => self.require(level::THIRD, level::WORKERS_ARE)?,
         }
+        let reported = known.and_then(|worker| worker.relay.as_ref()).map(|relay| &relay.outbox);
+        if let (Some(relay), Some(caller)) = (&request.relay, principal.as_deref())
+            && reported != Some(&relay.outbox)
+        {
+            self.check_relay_room(caller, &relay.outbox)?;
+        }
         let is_new = known.is_none();
         // After a leader change, a session with attempts has to get its lease renewed in any case.
         let used = if is_new { self.attempts.slots_on(&id.name, id.incarnation) } else { 0 };
@@ -129,6 +141,20 @@ impl Engine {
             self.sessions.insert(id, principal.clone(), now.at);
         }
         self.sessions.set_kinds(&id.name, request.kinds.len());
+        Ok(())
+    }
+
+    /// Keeps one caller from displacing the relays of others in the worker list and the metrics.
+    fn check_relay_room(&self, caller: &str, outbox: &str) -> Result<(), ApiError> {
+        let own = self.sessions.iter().filter(|(_, worker)| worker.principal.as_deref() == Some(caller));
+        let relays =
+            own.filter(|(_, worker)| !worker.is_leaving).filter_map(|(_, worker)| worker.relay.as_ref());
+        let names: Vec<&str> = relays.map(|relay| &*relay.outbox).chain([outbox]).collect();
+        if names.len() > RELAYS_MAX || names.iter().collect::<BTreeSet<_>>().len() > OUTBOXES_MAX {
+            let message =
+                format!("a caller can have at most {RELAYS_MAX} relays, for {OUTBOXES_MAX} outboxes");
+            return Err(ApiError::new(ApiErrorKind::Full, message));
+        }
         Ok(())
     }
 

@@ -8,24 +8,24 @@ use proto::schedule::ScheduleName;
 use super::Database;
 use crate::record::{self, Owner, Schedule, Task, schedule_key};
 
-/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission. Backfills are
-/// not included.
+/// Unfinished tasks of each schedule, whether a tick, a trigger or a retry queued them, in the order of submission. Those of
+/// backfills are kept apart.
 #[derive(Debug, Default)]
-pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, u64), TaskId>);
+pub(super) struct UnfinishedRuns(BTreeMap<(ScheduleName, bool, u64), TaskId>);
 
 impl UnfinishedRuns {
     /// Adds or removes a task, according to its state.
     pub(super) fn update(&mut self, task: &Task) {
         if task.state().is_final() {
             self.remove(task);
-        } else if let Some(origin) = task.regular_origin() {
-            self.0.insert((origin.schedule.clone(), task.order), task.id);
+        } else if let Some(origin) = &task.spec.origin {
+            self.0.insert((origin.schedule.clone(), origin.backfill, task.order), task.id);
         }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
-        if let Some(origin) = task.regular_origin() {
-            self.0.remove(&(origin.schedule.clone(), task.order));
+        if let Some(origin) = &task.spec.origin {
+            self.0.remove(&(origin.schedule.clone(), origin.backfill, task.order));
         }
     }
 }
@@ -63,7 +63,21 @@ impl Database {
 
     /// Returns the unfinished tasks of a schedule, oldest first.
     pub fn unfinished_runs(&self, schedule: &ScheduleName) -> impl DoubleEndedIterator<Item = &Task> {
-        let runs = self.unfinished_runs.0.range((schedule.clone(), 0)..=(schedule.clone(), u64::MAX));
+        self.unfinished_of(schedule, false)
+    }
+
+    /// Returns the unfinished tasks that make up or repeat past ticks of a schedule, oldest first.
+    pub fn unfinished_backfills(&self, schedule: &ScheduleName) -> impl Iterator<Item = &Task> {
+        self.unfinished_of(schedule, true)
+    }
+
+    fn unfinished_of(
+        &self,
+        schedule: &ScheduleName,
+        is_backfill: bool,
+    ) -> impl DoubleEndedIterator<Item = &Task> {
+        let key = |order| (schedule.clone(), is_backfill, order);
+        let runs = self.unfinished_runs.0.range(key(0)..=key(u64::MAX));
         runs.filter_map(|(_, id)| self.get(*id))
     }
 

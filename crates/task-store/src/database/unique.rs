@@ -36,10 +36,11 @@ impl UniqueTasks {
 }
 
 /// Returns `None` for a task with dependencies, which is never merged: the merged task would ignore either its dependencies or
-/// those of the other task.
+/// those of the other task. The same applies to the run of a past tick, which cannot stand in for another tick.
 fn key(spec: &TaskSpec) -> Option<Key> {
     let rules = spec.rules();
-    rules.after.is_empty().then(|| Some((unique_key(spec)?, rules.worker))).flatten()
+    let is_backfill = spec.origin.as_deref().is_some_and(|origin| origin.backfill);
+    (rules.after.is_empty() && !is_backfill).then(|| Some((unique_key(spec)?, rules.worker))).flatten()
 }
 
 impl Database {

@@ -28,9 +28,9 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Returns the number of all unfinished tasks.
-    pub const fn total(self) -> u64 {
-        self.queued + self.running + self.deferred
+    /// Returns the number of the tasks that are not running.
+    pub const fn waiting(self) -> u64 {
+        self.queued + self.deferred
     }
 
     const fn counter(&mut self, state: TaskState) -> Option<&mut u64> {

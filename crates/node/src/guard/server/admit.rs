@@ -46,6 +46,9 @@ where
                 let (owner, permit) = (owner(&self.connection.caller), self.permit(rights));
                 let is_single = tasks.len() == 1;
                 for Submission { spec, .. } in tasks {
+                    if spec.rules().repeats.is_some() {
+                        spec.origin = None;
+                    }
                     if role < Role::Operator {
                         authorize::task(&permit, spec)?;
                     }
@@ -58,7 +61,7 @@ where
                             let message = "a run that repeats another run must be submitted alone";
                             return Err(ApiError::new(ApiErrorKind::Invalid, message));
                         }
-                        spec.origin = self.repeated_origin(rights, context, run, spec).await?;
+                        self.repeat(rights, context, run, spec).await?;
                     }
                 }
             }
@@ -211,19 +214,33 @@ where
         task
     }
 
-    /// Returns the origin for the run `spec`, which repeats `run`.
-    async fn repeated_origin(
+    /// Gives the run `spec` the origin of `run`, which it repeats, and the locks and timeout that `run` has from its schedule.
+    async fn repeat(
         &self,
         rights: &Rights,
         context: Context,
         run: proto::TaskId,
-        spec: &TaskSpec,
-    ) -> Result<Option<Box<Origin>>, ApiError> {
+        spec: &mut TaskSpec,
+    ) -> Result<(), ApiError> {
         let repeated = self.visible_task(rights, context, &run.to_string()).await?.spec;
         if repeated.rules().job != spec.rules().job {
             return Err(ApiError::new(ApiErrorKind::Invalid, format!("task {run} is not a run of this job")));
         }
-        Ok(repeated.origin.map(|origin| Box::new(Origin { backfill: true, ..*origin })))
+        // The caller would have replaced the hidden parameters with their defaults.
+        if rights.role < Role::Operator && !self.viewer(rights).reads(&repeated) {
+            return Err(ApiError::forbidden(format!(
+                "permission denied: {} cannot read the parameters of run {run}; repeating it requires a view grant",
+                self.who()
+            )));
+        }
+        if repeated.origin.is_some() {
+            spec.run_timeout_ms = spec.run_timeout_ms.or(repeated.run_timeout_ms);
+            if spec.rules().limits.is_empty() {
+                spec.rules.get_or_insert_default().limits.clone_from(&repeated.rules().limits);
+            }
+        }
+        spec.origin = repeated.origin.map(|origin| Box::new(Origin { backfill: true, ..*origin }));
+        Ok(())
     }
 
     /// Returns the task with this ID or prefix if it belongs to the caller.

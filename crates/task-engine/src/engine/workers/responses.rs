@@ -39,7 +39,7 @@ impl Engine {
         response.worker = name.to_string();
         response.registered = !std::mem::replace(&mut worker.is_registered, true);
         response.backlog = worker.relay.as_ref().map(|relay| {
-            relay.kinds.iter().map(|kind| (kind.clone(), self.db.backlog_of(kind).total())).collect()
+            relay.kinds.iter().map(|kind| (kind.clone(), self.db.backlog_of(kind).waiting())).collect()
         });
         response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
         Some((response, starts.unwrap_or_default()))

@@ -119,3 +119,31 @@ async fn regular_ticks_take_turns_with_a_backfill_and_never_overlap_with_it() {
         let _ = (fs::remove_dir(dir.join("lock")), fs::remove_file(dir.join("overlap")));
     }
 }
+
+#[tokio::test]
+async fn a_waiting_backfill_run_absorbs_no_other_run_and_repetitions_do_not_accumulate() {
+    let cluster = Cluster::start(1).await;
+    let config = "job.slow.step.all.command = ['sleep', '600']\n\
+        [schedule.unique]\ncron = '@yearly'\nkind = 'report'\nworker = true\nunique = 'report'\n\
+        [schedule.slow]\ncron = '@yearly'\njob = 'slow'\noverlap = 'forbid'";
+    apply(&cluster, config).await;
+    let tasks = async |schedule: &str| {
+        succeeds(&cluster, &["task", "list", "--schedule", schedule, "-o", "json"]).await.json()["tasks"]
+            .take()
+    };
+    let backfill = async |schedule: &str| {
+        succeeds(&cluster, &["schedule", "backfill", schedule, "--from", "2020-01-01", "--to", "2020-01-01"])
+            .await;
+        until("the run exists", SOON, async || Some(tasks(schedule).await[0]["id"].as_str()?.to_owned()))
+            .await
+    };
+    backfill("unique").await;
+    succeeds(&cluster, &["schedule", "trigger", "unique"]).await;
+    assert_eq!(tasks("unique").await.as_array().unwrap().len(), 2);
+
+    let run = backfill("slow").await;
+    let again = ["job", "run", "slow", "--again", &run];
+    succeeds(&cluster, &again).await;
+    let second = cluster.cli(&again).await;
+    assert!(second.stderr.contains("already repeating"), "{second:?}");
+}

@@ -58,7 +58,7 @@ async fn a_view_grant_covers_the_scheduled_runs_of_a_job_and_their_logs_also_in_
         token(&["view", "--view", "back*"]),
         token(&["both", "--view", "backup", "--run", "backup"]),
         token(&["run", "--run", "backup"]),
-        token(&["reader"])
+        token(&["reader", "--run", "backup"])
     );
     let ops = token(&["ops"]).await;
     let tokens = [&view, &both, &only_run, &reader, &ops];
@@ -76,7 +76,8 @@ async fn a_view_grant_covers_the_scheduled_runs_of_a_job_and_their_logs_also_in_
     .await;
     let config = "[job.backup]\nparams.volume = 'v'\n\
         step.copy = { command = ['sh', '-c', 'echo $1 $TASKD_TICK', 'c0nfig', '{volume}'], env.KEY = 'hidden' }\n\
-        [job.wipe]\nstep.all.kind = 'noop'\n[schedule.yearly]\ncron = '@yearly'\njob = 'backup'\nparam.volume = 's3cret'";
+        [job.wipe]\nstep.all.kind = 'noop'\n[schedule.yearly]\ncron = '@yearly'\njob = 'backup'\nparam.volume = 's3cret'\n\
+        on_failure = 'echo h00k'\nlock = 'db'\nrun_timeout = '1h'";
     apply(&cluster, config).await;
     let [view, both, only_run, reader, ops] = tokens.map(|(token, _)| Caller { address: &address, token });
     let range = json!({ "from": "2020-01-01", "to": "2020-01-01" });
@@ -89,6 +90,7 @@ async fn a_view_grant_covers_the_scheduled_runs_of_a_job_and_their_logs_also_in_
     })
     .await;
     assert_eq!(run["params"]["volume"], "s3cret");
+    assert!(!run.to_string().contains("h00k"), "{run}");
     let (run, none) = (run["id"].as_str().unwrap(), Value::Null);
     let output = async |caller: Caller<'_>, run: &str| {
         let step = caller.get(&format!("/v1/runs/{run}")).await["steps"][0]["tasks"][0]["id"].take();
@@ -118,8 +120,11 @@ async fn a_view_grant_covers_the_scheduled_runs_of_a_job_and_their_logs_also_in_
 
     // The origin of a repetition comes only from a visible run of the same job.
     only_run.post("/v1/jobs/backup/runs", json!({ "repeats": run }), 404).await;
+    reader.post("/v1/jobs/backup/runs", json!({ "repeats": run }), 403).await;
     ops.post("/v1/jobs/wipe/runs", json!({ "repeats": run }), 400).await;
     let again = both.start("backup", json!({ "repeats": run })).await;
     assert_eq!(both.wait(&again).await["tasks"][0]["state"], "succeeded");
+    let spec = both.get(&format!("/v1/tasks/{again}")).await["spec"].take();
+    assert!(spec["run_timeout_ms"] == 3_600_000 && spec["rules"]["limits"][0]["key"] == "db", "{spec}");
     assert_eq!(output(both, &again).await, "v 2020-01-01T00:00:00Z\n");
 }
