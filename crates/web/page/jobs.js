@@ -35,7 +35,10 @@ async function ownRuns(name) {
   for (let page = 0; page < PAGES_MAX && after !== null && found.length < RECENT_MAX; page += 1) {
     /** @type {TaskPage} */
     const { tasks, next } = await get(`tasks?job=${part(name)}&limit=100${after && `&cursor=${part(after)}`}`);
-    found.push(...tasks.map((task) => ({ ...task, owner: task.spec.owner, started_ms: task.run_started_ms })));
+    for (const task of tasks) {
+      const { owner, origin } = task.spec;
+      found.push({ ...task, owner, started_ms: task.run_started_ms, backfill_ms: origin?.backfill ? origin.tick_ms : undefined });
+    }
     after = next ?? null;
   }
   return found.slice(0, RECENT_MAX);

@@ -34,7 +34,7 @@ interface Attempt {
 }
 
 interface TaskSpec {
-  origin?: { schedule: string; tick_ms: number } | null;
+  origin?: { schedule: string; tick_ms: number; backfill?: boolean } | null;
   owner?: string | null;
   rules?: { job?: string | null; worker?: boolean; workflow?: boolean; fan_out?: object | null; step?: { job?: string; node?: string | null } | null } | null;
 }

@@ -77,7 +77,7 @@ async fn a_view_grant_covers_the_scheduled_runs_of_a_job_and_their_logs_also_in_
     let config = "[job.backup]\nparams.volume = 'v'\n\
         step.copy = { command = ['sh', '-c', 'echo $1 $TASKD_TICK', 'c0nfig', '{volume}'], env.KEY = 'hidden' }\n\
         [job.wipe]\nstep.all.kind = 'noop'\n[schedule.yearly]\ncron = '@yearly'\njob = 'backup'\nparam.volume = 's3cret'\n\
-        on_failure = 'echo h00k'\nlock = 'db'\nrun_timeout = '1h'";
+        on_failure = 'echo h00k'\nlock = ['db']\nrun_timeout = '1h'";
     apply(&cluster, config).await;
     let [view, both, only_run, reader, ops] = tokens.map(|(token, _)| Caller { address: &address, token });
     let range = json!({ "from": "2020-01-01", "to": "2020-01-01" });
