@@ -240,8 +240,9 @@ async fn status(client: &Client, output: Output, args: &StatusArgs) -> Result<Ex
 }
 
 async fn resume(client: &Client, output: Output, args: &ResumeArgs) -> Result<Exit, Failure> {
-    let (from, current_definition, dry_run) = (args.from.clone(), args.current_definition, args.dry_run);
-    let plan = client.resume_run(&args.run, Resume { from, current_definition, dry_run }).await?;
+    let &ResumeArgs { current_definition, start_over, skip_cleanup, dry_run, .. } = args;
+    let options = Resume { from: args.from.clone(), current_definition, start_over, skip_cleanup, dry_run };
+    let plan = client.resume_run(&args.run, options).await?;
     output.either(|| json(&plan), || describe::plan(&plan))?;
     if !output.is_json() {
         if plan.outdated {

@@ -8,7 +8,8 @@ mod step;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use proto::job::{JOBS_MAX, Job, JobName, PARAMS_MAX, STEPS_MAX};
+use proto::job::{JOBS_MAX, Job, JobName, PARAMS_MAX, STEPS_MAX, UnavailableNodes};
+use proto::task::Rules;
 use sections::{Field, Problems, Section};
 
 pub(crate) use self::param::TYPES;
@@ -19,6 +20,12 @@ const WANTED: &str = "a table such as [job.backup]";
 
 /// The maximum size of the copies of `defaults` in all steps of a file, in bytes. The size of the file bounds everything else.
 const INHERITED_BYTES_MAX: usize = 1024 * 1024;
+
+/// The maximum size of a workspace for which the job specifies none, in bytes.
+const WORKSPACE_BYTES_DEFAULT: u64 = 1 << 30;
+
+pub(crate) const UNAVAILABLE: [(&str, UnavailableNodes); 2] =
+    [("fail", UnavailableNodes::Fail), ("skip", UnavailableNodes::Skip)];
 
 /// The position of a job, a parameter or a step in the text, and those of its keys.
 struct Place<'a, 'i> {
@@ -92,6 +99,10 @@ fn job(keys: &mut Keys<'_, '_, '_, '_>, inherited_bytes: &mut usize) -> Job {
         timeout_ms: keys.ms("timeout"),
         warn_after_ms: keys.ms("warn_after"),
         concurrency: keys.number("concurrency", 1, u32::MAX),
+        locks: keys.take("lock").map(|field| locks(&field, keys.problems)).unwrap_or_default(),
+        workspace_bytes: keys.take("workspace").and_then(|field| workspace(&field, keys.problems)),
+        node_by_node: keys.section.flag(keys.problems, "node_by_node", false),
+        unavailable_nodes: keys.word("unavailable_nodes", &UNAVAILABLE),
         ..Job::default()
     };
     let (mut params, mut steps) = (Vec::new(), Vec::new());
@@ -132,6 +143,20 @@ fn job(keys: &mut Keys<'_, '_, '_, '_>, inherited_bytes: &mut usize) -> Job {
         }
     }
     job
+}
+
+/// Reads one key, or an array of them.
+fn locks(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<String> {
+    let fields = branches::one_or_more(field, Rules::LIMITS_MAX, problems);
+    fields.iter().filter_map(|field| Some(field.text(problems, "the key of a lock")?.to_owned())).collect()
+}
+
+/// Reads a boolean, or the maximum size of the workspace.
+fn workspace(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Option<u64> {
+    match field.value.get_ref().as_bool() {
+        Some(is_enabled) => is_enabled.then_some(WORKSPACE_BYTES_DEFAULT),
+        None => field.parsed(problems, "true, or a size such as \"10GiB\"", text::parse_bytes),
+    }
 }
 
 fn description(keys: &mut Keys<'_, '_, '_, '_>) -> String {

@@ -74,6 +74,8 @@ impl ClusterConfig {
             required
         } else if let Some(feature) = steps.find_map(level::fourth_level_key) {
             (level::FOURTH, feature)
+        } else if let Some(feature) = self.workload.jobs.values().find_map(jobs::fourth_level_key) {
+            (level::FOURTH, feature)
         } else if self.workload.routes.values().flat_map(Condition::of).next().is_some() {
             (level::FOURTH, "the keys backlog_after, failing_after and degraded_after")
         } else if self.targets.values().any(notify::config::Target::lists_approvals) {

@@ -117,12 +117,12 @@ fn check_job(
         Some(Some(job)) => job,
     };
     // A payload that is not a set of parameters has been reported already.
-    if let Ok(given) = job::params(&task.payload)
-        && let Err(error) = jobs::params::resolve(job, &given)
-    {
+    let params = job::params(&task.payload).ok().map(|given| jobs::params::resolve(job, &given));
+    let params = params.transpose().unwrap_or_else(|error| {
         field("param").unwrap_or(named).refuse(problems, error);
-    }
-    if let Err(error) = jobs::check_locks(job, &task.rules().limits) {
+        None
+    });
+    if let Err(error) = jobs::check_locks(job, &params.unwrap_or_default(), &task.rules().limits) {
         field("lock").or(field("limit")).unwrap_or(named).refuse(problems, error);
     }
 }

@@ -102,6 +102,11 @@ pub(crate) fn job_entries(job: &Job) -> Vec<Entry> {
     all.ms("timeout", job.timeout_ms);
     all.ms("warn_after", job.warn_after_ms);
     all.number("concurrency", job.concurrency.map(u64::from));
+    all.list("lock", &job.locks);
+    all.size("workspace", job.workspace_bytes);
+    all.some("node_by_node", job.node_by_node.then_some(true));
+    let unavailable = crate::job::UNAVAILABLE.iter().find(|(_, it)| Some(*it) == job.unavailable_nodes);
+    all.some("unavailable_nodes", unavailable.map(|(word, _)| *word));
     all.0
 }
 

@@ -303,6 +303,7 @@ impl Runner {
             leave_ms: None,
             reports: vec![],
             farewell: None,
+            workspaces: Vec::new(),
         };
         *grant = Some(leader.heartbeat(beat).await.expect("answered").grant);
     }

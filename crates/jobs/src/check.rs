@@ -5,15 +5,17 @@ mod cleanups;
 mod commands;
 mod dependencies;
 mod gates;
+mod nodes;
 mod placeholders;
 mod programs;
 
 use std::collections::BTreeSet;
 
 use proto::job::{self, Job, JobStep, PARAMS_MAX, PAYLOAD_BYTES_MAX, Param, ParamType, STEPS_MAX};
-use proto::task::{Limit, Rules, check_keys, check_run_options};
+use proto::task::{Rules, check_keys, check_run_options};
 
 pub use self::cleanups::warnings;
+pub use self::nodes::fourth_level_key;
 use crate::params;
 use crate::placeholder::{is_param_name, is_step_name};
 
@@ -103,37 +105,19 @@ pub fn check(job: &Job) -> Vec<Problem> {
     }
     report.param = None;
     names.clear();
+    let with_node = nodes::with_node_param(job);
     for (index, step) in job.steps.iter().enumerate() {
         report.step = Some(index);
         report.add_all([(!names.insert(&step.name), "", "the step is defined twice")]);
         check_step(step, &mut report);
-        placeholders::check(job, step, &mut report);
-        branches::check(job, step, &mut report);
+        placeholders::check(&with_node, step, &mut report);
+        branches::check(&with_node, step, &mut report);
         gates::check(job, step, &mut report);
     }
+    nodes::check(job, &mut report);
     cleanups::check(job, &mut report);
     dependencies::check(job, &mut report);
     report.problems
-}
-
-/// Checks the locks and limits of a run against those of the job's steps.
-///
-/// # Errors
-/// The run and a step have the same key. The step could wait forever for the run that waits for it.
-pub fn check_locks(job: &Job, of_run: &[Limit]) -> Result<(), String> {
-    for step in &job.steps {
-        let of_step = &step.task.rules().limits;
-        if let Some(Limit { key, .. }) =
-            of_step.iter().find(|own| of_run.iter().any(|run| run.key == own.key))
-        {
-            return Err(format!(
-                "step {} would wait forever for the lock or limit {key:?}, which its run holds: remove it \
-                 from the run or from the step",
-                step.name
-            ));
-        }
-    }
-    Ok(())
 }
 
 fn check_description(description: &str, report: &mut Report) {

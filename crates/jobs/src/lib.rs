@@ -16,22 +16,27 @@
 //!
 //! **Invariant:** the first outcome that is recorded for a task is final, so the decisions that follow from it never change.
 //!
-//! **Invariant:** a value fills a whole argument or a whole JSON string. It is never concatenated with other text, and never
-//! searched for further placeholders.
+//! **Invariant:** a value fills a whole argument or a whole JSON string. It is never concatenated with other text, except in the
+//! key of a lock, and never searched for further placeholders.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `check`, [`params`] | validation of definitions and of parameters |
 //! | `placeholder` | the syntax of placeholders |
+//! | `selectors` | parameters in labels and locks |
 //! | `json` | selection of parts of JSON values, without changing their text |
-//! | `run` | the states of the steps; its submodules add values, tasks, branches, cleanups and the choice of steps to repeat |
+//! | `run` | the states of the steps; its submodules add values, tasks, branches, cleanups, nodes and the choice of steps to repeat |
 
 mod check;
 mod json;
 pub mod params;
 mod placeholder;
 mod run;
+mod selectors;
 
-pub use check::{Problem, add_implied_dependencies, check, check_locks, warnings};
+pub use check::{Problem, add_implied_dependencies, check, fourth_level_key, warnings};
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
-pub use run::{Counts, Input, Mode, Outcome, Results, Run, StepId, outline};
+pub use run::{
+    Counts, Input, Mode, Outcome, Results, Run, StepId, outline, result_by_node, with_skipped_nodes,
+};
+pub use selectors::{check_locks, run_locks};

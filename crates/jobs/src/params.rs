@@ -38,6 +38,7 @@ pub fn resolve(job: &Job, given: &BTreeMap<String, String>) -> Result<BTreeMap<S
         return Err(format!("missing required parameter{plural} {}", text::and(&missing)));
     }
     check_size(serde_json::to_vec(&values).map_or(usize::MAX, |json| json.len()))?;
+    crate::selectors::check_values(job, &values)?;
     Ok(values)
 }
 
@@ -126,7 +127,7 @@ fn integer(param: &Param, text: &str) -> Result<i64, String> {
 }
 
 /// Returns the items of a list without surrounding white space. A blank text has none.
-fn items(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
     let list = Some(text).filter(|text| !text.trim().is_empty());
     list.into_iter().flat_map(|text| text.split(',')).map(str::trim)
 }

@@ -1,5 +1,7 @@
 //! The syntax of placeholders.
 
+use std::ops::Range;
+
 /// A reference to a value of a run, such as `{volume}`, `{item.path}` or `{steps.copy}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placeholder<'a> {
@@ -51,6 +53,21 @@ impl<'a> Placeholder<'a> {
             _ => None,
         }
     }
+}
+
+/// Returns the placeholders within a text, each with its position. `${name}` and `{{name}}` belong to the text.
+pub(crate) fn embedded(text: &str) -> impl Iterator<Item = (Range<usize>, Placeholder<'_>)> {
+    let mut open = None;
+    text.match_indices(['{', '}']).filter_map(move |(at, brace)| {
+        if brace == "{" {
+            open = Some(at);
+            return None;
+        }
+        let span = open.take()?..at + 1;
+        let (before, after) = (&text[..span.start], &text[span.end..]);
+        let is_literal = before.ends_with('$') || before.ends_with('{') && after.starts_with('}');
+        Placeholder::parse(&text[span.clone()]).filter(|_| !is_literal).map(|found| (span, found))
+    })
 }
 
 /// Returns the literal that an escaped placeholder such as `{{name}}` represents. Returns `None` for any other text.

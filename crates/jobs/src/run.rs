@@ -2,6 +2,7 @@
 
 mod branches;
 mod cleanups;
+mod nodes;
 mod resume;
 mod tasks;
 #[cfg(test)]
@@ -14,6 +15,8 @@ use proto::job::{Job, JobStep, StepOutline, StepState};
 use proto::task::{Condition, TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
 
+pub(crate) use self::nodes::is_bound;
+pub use self::nodes::{result_by_node, with_skipped_nodes};
 pub use self::values::{Input, Results};
 
 /// The name of the only step of a task that runs on all nodes.
@@ -42,6 +45,8 @@ pub struct Run {
     /// The unfinished tasks of all steps.
     open: BTreeMap<TaskId, StepId>,
     mode: Mode,
+    /// The node on which the [bound](Self::is_bound) steps run.
+    node: Option<NodeId>,
 }
 
 /// The steps that a run may still start.
@@ -181,6 +186,7 @@ impl Run {
             finished: 0,
             open,
             mode: Mode::Normal,
+            node: None,
         }
     }
 
@@ -462,6 +468,11 @@ impl Run {
             Phase::Released if !tasks.is_empty() => StepState::Running,
             _ => StepState::Pending,
         }
+    }
+
+    /// Returns true if the step has finished or was skipped.
+    pub fn is_finished(&self, step: StepId) -> bool {
+        !matches!(self.steps[step].phase, Phase::Waiting | Phase::Released)
     }
 
     /// Returns the number of steps that have finished or were skipped.

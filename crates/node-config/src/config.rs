@@ -127,6 +127,8 @@ pub struct Tasks {
     pub output_retention_bytes: u64,
     /// Maximum number of finished attempts whose output a node retains.
     pub output_retention_count: usize,
+    /// Maximum total size of the workspaces of finished runs that a node retains, in bytes.
+    pub workspace_retention_bytes: u64,
     /// Maximum number of waiting and running tasks. Kinds with a small backlog can together exceed it by one eighth.
     pub queue_tasks_max: usize,
     /// Waiting time that raises a task's effective priority by one point, to prevent starvation. Zero disables aging.
@@ -258,6 +260,7 @@ impl Config {
                 output_retention_age: Duration::from_secs(30 * 24 * 60 * 60),
                 output_retention_bytes: 1 << 30,
                 output_retention_count: 10_000,
+                workspace_retention_bytes: 10 << 30,
                 queue_tasks_max: 1_000_000,
                 priority_ageing: Duration::from_secs(60),
                 clock_offset_max: Duration::from_secs(10),

@@ -97,7 +97,15 @@ impl Notices {
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
             // The outcome of a past tick neither begins nor ends a series of failures.
             let series = scope.series().filter(|_| !task.is_backfill());
+            let has_skipped_nodes =
+                state == TaskState::Succeeded && scope.job.is_some() && task.note.is_some();
             self.raise(engine, &notice, |route| scope.is_in(route));
+            if has_skipped_nodes {
+                // Most targets do not subscribe to successes.
+                self.raise(engine, &Notice { event: Event::Missed, ..notice.clone() }, |route| {
+                    scope.is_in(route)
+                });
+            }
             match series {
                 Some(series) if has_failed && !engine.db().has_entry(Owner::Failing, &series) => {
                     engine.put_entry(Owner::Failing, &series, &());

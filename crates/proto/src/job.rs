@@ -5,6 +5,7 @@
 
 mod branches;
 mod resume;
+mod workspace;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::branches::{AllowedFailures, Comparison, Operand, Test};
 pub use self::resume::{PlannedStep, Resume, ResumePlan, StepAction};
+pub use self::workspace::{Workspace, WorkspaceId, WorkspaceState};
 use crate::gate::Gate;
 use crate::ids::label_id;
 use crate::progress::Progress;
@@ -97,6 +99,29 @@ pub struct Job {
     /// The maximum number of concurrent runs. Further runs wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
+    /// The keys of the locks that each run holds, with placeholders.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<String>,
+    /// The maximum size of a run's workspace, in bytes. Not set if the job has no workspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace_bytes: Option<u64>,
+    /// Whether a run finishes all steps for one node before it begins with the next node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node_by_node: bool,
+    /// The treatment of unavailable nodes. If this is not set, only a job that runs node by node checks its nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable_nodes: Option<UnavailableNodes>,
+}
+
+/// The treatment of nodes that a run requires, and that cannot run its steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnavailableNodes {
+    /// The run leaves these nodes out, and reports them.
+    Skip,
+    /// The run fails before it starts a step.
+    #[serde(other)]
+    Fail,
 }
 
 /// A parameter of a job.
@@ -254,8 +279,8 @@ pub struct StepOf {
     /// The position of the item or node in the step's list, starting at 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
-    /// The node on which the task must run: for a step on all nodes, for a cleanup, and for the retries of a step that has a
-    /// cleanup.
+    /// The node on which the task must run: for a step on all nodes, for a cleanup, for the retries of a step that has a
+    /// cleanup, and in a job that has a workspace or runs node by node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// The number of times that the run had been retried when the task was created.
@@ -273,6 +298,9 @@ pub struct StepOf {
     /// The kind of the run, if that is a workflow. `step` is empty for the tasks that decide its next steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workflow: Option<Box<str>>,
+    /// The node for which the task runs, if the job runs node by node. It is also set if the task runs on a worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_node: Option<NodeId>,
 }
 
 /// Returns the position of a plain step's task in the first round of a run. This is a free function because [`StepOf`] is public API.
@@ -288,6 +316,7 @@ pub const fn step_of(run: TaskId, job: Option<JobName>, step: String) -> StepOf 
         has_cleanup: false,
         gate: None,
         workflow: None,
+        for_node: None,
     }
 }
 
@@ -314,6 +343,12 @@ pub struct JobView {
     /// The maximum duration of a run, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
+    /// The maximum size of a run's workspace, in bytes. Not set if the job has no workspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace_bytes: Option<u64>,
+    /// Whether a run finishes all steps for one node before it begins with the next node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node_by_node: bool,
     /// The schedules that run the job, up to 20.
     pub schedules: Vec<ScheduleName>,
     /// The latest runs, newest first, up to 10.

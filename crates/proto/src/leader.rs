@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::failsafe::{PromiseRequest, PromiseResponse};
+use crate::job::{WorkspaceId, WorkspaceState};
 use crate::progress::AttemptReport;
 use crate::runner::{Capacity, Outcome};
 use crate::{AttemptId, FencingToken, Grant, Incarnation, NodeId};
@@ -75,6 +76,9 @@ pub struct Heartbeat {
     /// neither list never ran there and never will. The leader replies once what follows from this is in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub farewell: Option<Vec<AttemptId>>,
+    /// Workspaces that the node stores. If there are many, successive heartbeats list different ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workspaces: Vec<WorkspaceId>,
 }
 
 /// The leader's reply to a heartbeat.
@@ -95,6 +99,9 @@ pub struct HeartbeatReply {
     /// longer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tolerance_ms: Option<u64>,
+    /// The states of the workspaces that the heartbeat has listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workspaces: Vec<(WorkspaceId, WorkspaceState)>,
 }
 
 /// Ended attempts that a runner reports for acknowledgement.

@@ -32,7 +32,7 @@ pub enum Event {
     Succeeded,
     /// A scheduled command succeeded and printed output.
     Output,
-    /// A tick of a schedule was skipped.
+    /// A tick of a schedule was skipped, or a successful run has skipped nodes.
     Missed,
     /// A scheduled run has not started in time.
     Late,

@@ -86,6 +86,9 @@ pub struct StartContext {
     pub capture: Option<crate::job::Capture>,
     /// Whether the outcome is to include [`Outcome::tail`].
     pub wants_tail: bool,
+    /// The directory that the command shares with the other steps of its run. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<crate::job::Workspace>,
 }
 
 /// Reply to one [`Start`].

@@ -40,6 +40,15 @@ impl Directory {
         Ok(Self { fd: enter(self.as_fd(), name)?, path: self.path.join(name) })
     }
 
+    /// Like [`enter`](Self::enter), but changes no permissions. The result serves only to reach and list entries.
+    ///
+    /// # Errors
+    /// As for [`enter`](Self::enter).
+    pub fn inspect(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
+        let name = checked(name.as_ref())?;
+        Ok(Self { fd: boundary::open(self.as_fd(), name, OFlags::DIRECTORY)?, path: self.path.join(name) })
+    }
+
     /// Returns true if the entry is known to be a mount point.
     pub fn is_mount_point(&self, name: impl AsRef<OsStr>) -> bool {
         let opened =

@@ -27,6 +27,7 @@ use crate::proc;
 use crate::process::{self, Shims};
 use crate::service::Reports;
 use crate::shim::wire::ProcessId;
+use crate::workspaces::WorkspaceDir;
 
 /// Interval at which the daemon checks whether an adopted shim has ended, on kernels without pidfds.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,6 +45,7 @@ pub(crate) struct Adopted {
     pub(crate) stop_grace_ms: Option<u64>,
     /// The task's disconnect tolerance in milliseconds, which `until` already includes.
     pub(crate) tolerance_ms: Option<u64>,
+    pub(crate) workspace: Option<WorkspaceDir>,
 }
 
 /// The shim process, which supervises the processes of one attempt. This daemon or an earlier one has started it.

@@ -32,6 +32,7 @@ use crate::refusals::Refusals;
 use crate::shim::tail;
 use crate::shim::wire::Order;
 use crate::store::{self, OpenError, Store};
+use crate::workspaces::Workspaces;
 
 /// Time that the shims get to end their process trees themselves, before the daemon kills the processes.
 const SHIM_GRACE: Duration = Duration::from_millis(500);
@@ -55,6 +56,7 @@ pub(crate) struct BootState {
     /// Attempts whose tasks were purged, and whose output the earlier daemon kept for the archive.
     pub(crate) purged: Vec<AttemptId>,
     pub(crate) refusals: Refusals,
+    pub(crate) workspaces: Workspaces,
     /// Control group below which every attempt gets a group, or the reason why there is none.
     pub(crate) groups: Result<Parent, String>,
     /// Resource limits that the node can enforce for all processes of a task together.
@@ -139,6 +141,10 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
         .await
         .map_err(disk("record that the previous daemon has stopped"))?
     };
+    let workspaces = {
+        let (store, bytes_max) = (store.clone(), options.workspace_retention_bytes);
+        blocking(move || Workspaces::load(&store, bytes_max)).await.map_err(disk("list the workspaces"))?
+    };
     let mut ledger = Ledger::new(options.retention);
     let on_disk = |outcome: &Outcome| outcome.output_bytes.min(options.output_bytes_max) + 4096;
     acknowledged.sort_by_key(|(_, at)| *at);
@@ -171,7 +177,19 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     };
     let (given, clock) = (options.boot, Arc::clone(&options.clock));
     let machine_boot = blocking(move || Ok(given.or_else(|| machine::boot(&*clock)))).await.unwrap_or(given);
-    Ok(BootState { store, ended, adopted, ledger, outbox, purged, refusals, groups, limits, machine_boot })
+    Ok(BootState {
+        store,
+        ended,
+        adopted,
+        ledger,
+        outbox,
+        purged,
+        refusals,
+        workspaces,
+        groups,
+        limits,
+        machine_boot,
+    })
 }
 
 /// Queues the output of an earlier daemon's attempts for the archive, even if that daemon had no archive.
@@ -201,6 +219,7 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
             // The scan must not find it, so a removal in place cannot be left to the background.
             store.forget(attempt).or_else(|_| removal::remove(store.attempt(attempt)))?;
         }
+        Workspaces::discard_all(store)?;
     }
     // Durable before anything runs: the next daemon must know whose leftovers it ends.
     store::write_durably(&store.incarnations(), &incarnations)?;

@@ -11,22 +11,26 @@ mod result;
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, fcntl};
 use proto::job::Capture;
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::result::{RAW_RESULT_BYTES_MAX, ResultError};
 use crate::store;
+use crate::workspaces::WorkspaceDir;
 
 /// Environment variable with the path of the file that contains the results of the preceding steps.
 const INPUTS_VARIABLE: &str = "TASKD_INPUTS_FILE";
 /// Environment variable with the path of the file to which the task writes its result.
 const RESULT_VARIABLE: &str = "TASKD_RESULT_FILE";
+/// Environment variable with the path of the run's workspace.
+const WORKSPACE_VARIABLE: &str = "TASKD_WORKSPACE";
 /// Variables that only the runner sets.
-const RESERVED: [&str; 9] = [
+const RESERVED: [&str; 10] = [
     "TASKD_TASK_ID",
     "TASKD_ATTEMPT",
     "TASKD_ATTEMPT_DIR",
@@ -36,6 +40,7 @@ const RESERVED: [&str; 9] = [
     "TASKD_CHECKPOINT",
     INPUTS_VARIABLE,
     RESULT_VARIABLE,
+    WORKSPACE_VARIABLE,
 ];
 
 const INPUTS_FILE: &str = "inputs.json";
@@ -68,6 +73,16 @@ pub(crate) struct ContextFiles {
     /// The format of the standard output, if that is the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) capture: Option<Capture>,
+    /// The directory that the task shares with the other steps of its run. For a cleanup, it may be missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) workspace: Option<WorkspaceDir>,
+}
+
+/// The directories of a context, opened with the daemon's rights. The task's user may not be able to reach them by their paths.
+#[derive(Debug)]
+pub(crate) struct Opened {
+    dir: Option<File>,
+    workspace: Option<File>,
 }
 
 impl ContextFiles {
@@ -86,17 +101,32 @@ impl ContextFiles {
         chown(&self.dir, user, group)
     }
 
+    /// Opens the directories. Must be called before the task's process switches users.
+    pub(crate) fn open(&self) -> Opened {
+        let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits().cast_signed();
+        let open = |path: &Path| File::options().read(true).custom_flags(flags).open(path).ok();
+        Opened { dir: open(&self.dir), workspace: self.workspace.as_ref().and_then(|it| open(&it.path)) }
+    }
+
     /// Returns the environment variables with the paths of the files. Must be called in the task's own process, after it has
-    /// switched users. `opened` is the directory, opened before the switch.
-    pub(crate) fn variables(&self, opened: Option<&File>) -> Vec<(&'static str, PathBuf)> {
-        let is_unreachable = |_: &&File| self.dir.metadata().is_err();
-        let dir = opened.filter(is_unreachable).and_then(inherited_path).unwrap_or_else(|| self.dir.clone());
+    /// switched users.
+    pub(crate) fn variables(&self, opened: &Opened) -> Vec<(&'static str, PathBuf)> {
+        let reachable = |path: &Path, opened: &Option<File>| {
+            opened
+                .as_ref()
+                .filter(|_| path.metadata().is_err())
+                .and_then(inherited_path)
+                .unwrap_or_else(|| path.to_owned())
+        };
+        let dir = reachable(&self.dir, &opened.dir);
+        let workspace =
+            self.workspace.as_ref().map(|it| (WORKSPACE_VARIABLE, reachable(&it.path, &opened.workspace)));
         let files = [
             (self.has_inputs, INPUTS_VARIABLE, INPUTS_FILE),
             (self.wants_result && self.capture.is_none(), RESULT_VARIABLE, RESULT_FILE),
         ];
         let files = files.into_iter().filter(|(exists, ..)| *exists);
-        files.map(|(_, variable, name)| (variable, dir.join(name))).collect()
+        files.map(|(_, variable, name)| (variable, dir.join(name))).chain(workspace).collect()
     }
 
     /// Returns the task's result as JSON, or `None` if there is none. `user` is the task's user ID if it is not the daemon's.

@@ -16,6 +16,7 @@ mod outcomes;
 mod slots;
 mod stop;
 mod surrender;
+mod workspaces;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ use self::durability::Unsynced;
 use self::failsafe::Failsafe;
 use self::heartbeats::Heartbeats;
 use self::outcomes::{Cleanup, OutcomeReports};
+use self::workspaces::Sweeps;
 use crate::attempt::{EndRequest, Ended};
 use crate::boot::BootState;
 use crate::deadline::Deadline;
@@ -56,6 +58,7 @@ use crate::refusals::Refusals;
 use crate::secrets::{Listed, Secrets};
 use crate::service::Reports;
 use crate::users::Users;
+use crate::workspaces::{Swept, WorkspaceDir};
 
 /// Upper bound on the shims that are started at the same time, because each start blocks a thread.
 const STARTING_MAX: usize = 8;
@@ -128,6 +131,7 @@ enum Job {
     UsersLookedUp(BTreeSet<String>),
     /// The files in the directory of secrets.
     SecretsLookedUp(Listed),
+    WorkspacesSwept(Swept),
 }
 
 /// A running attempt.
@@ -149,6 +153,7 @@ struct LiveAttempt {
     reports: Reports,
     /// The leader that has received reports of this attempt, by its token, and the number of reports that it has received.
     sent_reports: Option<(FencingToken, u64)>,
+    workspace: Option<WorkspaceDir>,
 }
 
 #[derive(Debug)]
@@ -202,6 +207,7 @@ pub(crate) struct Driver {
     processes: bool,
     users: Users,
     secrets: Secrets,
+    sweeps: Sweeps,
     /// Generator of the names that other tasks must not guess.
     names: StdRng,
 }
@@ -245,6 +251,7 @@ impl Driver {
             ),
             node: options.node.clone(),
             store: booted.store,
+            workspaces: Arc::new(booted.workspaces),
             output_bytes_max: options.output_bytes_max,
             fence_grace: options.fence_grace(),
             pid_namespace,
@@ -301,6 +308,7 @@ impl Driver {
             processes,
             users,
             secrets,
+            sweeps: Sweeps::default(),
             names,
         };
         // The previous daemon may have ended before it synced them.
@@ -414,6 +422,7 @@ impl Driver {
             Job::Inspected(unfit) => self.inspected(unfit),
             Job::Checked(result) => self.checked(result),
             Job::UsersLookedUp(unknown) => self.users_looked_up(unknown),
+            Job::WorkspacesSwept(swept) => self.workspaces_swept(swept),
             Job::SecretsLookedUp(listed) => {
                 if self.secrets.looked_up(self.options.clock.now(), listed) {
                     self.heartbeat_now();
@@ -446,6 +455,9 @@ impl Driver {
     /// Handles the end of an attempt.
     fn ended(&mut self, mut ended: Ended) {
         if let Some(live) = self.live.remove(&ended.outcome.attempt) {
+            if let Some(dir) = &live.workspace {
+                self.shims.workspaces.release(dir, self.options.clock.wall().0);
+            }
             live.explain(&mut ended.outcome.end);
             self.options.metrics.ended(&live.kind, &ended.outcome);
             // With a grant, the next heartbeat does this. Lapsed attempts all end together, so a scan for each would be quadratic.
@@ -480,6 +492,7 @@ impl Driver {
         self.send_heartbeat(now);
         self.send_outcomes();
         self.sync_outcomes();
+        self.sweep_workspaces(now);
     }
 
     /// Returns the time of the next timer.

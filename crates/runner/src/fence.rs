@@ -183,6 +183,7 @@ mod tests {
             end: vec![],
             forgotten: vec![],
             tolerance_ms: None,
+            workspaces: Vec::new(),
         }
     }
 

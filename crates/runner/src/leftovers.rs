@@ -48,6 +48,7 @@ pub(crate) struct Leftover {
     pid_position: Option<Position>,
     stop_grace_ms: Option<u64>,
     tolerance_ms: Option<u64>,
+    workspace: Option<crate::workspaces::WorkspaceDir>,
 }
 
 impl Leftover {
@@ -64,6 +65,7 @@ impl Leftover {
         let order: Option<StartFile> = store::read_whole(&dir.join(store::START_CANCELLED))?;
         let stop_grace_ms = order.as_ref().and_then(|order| order.stop_grace_ms);
         let tolerance_ms = order.as_ref().and_then(|order| order.tolerance_ms);
+        let workspace = order.as_ref().and_then(|order| order.task.context.as_ref()?.workspace.clone());
         let (group, pid_position) = order.map_or((None, None), |order| (order.group, order.pid_position));
         Ok(Self {
             shim,
@@ -72,6 +74,7 @@ impl Leftover {
             pid_position,
             stop_grace_ms,
             tolerance_ms,
+            workspace,
             is_intact: true,
             ..Self::without_records(attempt, dir)
         })
@@ -90,6 +93,7 @@ impl Leftover {
             pid_position: None,
             stop_grace_ms: None,
             tolerance_ms: None,
+            workspace: None,
             is_intact: false,
         }
     }
@@ -130,6 +134,7 @@ impl Leftover {
                     pid_position: self.pid_position,
                     stop_grace_ms: self.stop_grace_ms,
                     tolerance_ms: self.tolerance_ms,
+                    workspace: self.workspace.clone(),
                 }));
             }
         }

@@ -42,7 +42,7 @@
 //! (its decisions without IO), `suspend`, `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the
 //! process that supervises a task), `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`,
 //! `pids`, `cgroup`, `limits`, `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
-//! `trash` and `space` (removal of files, and a full disk).
+//! `workspaces` (directories of runs), `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;
 mod attempt;
@@ -86,6 +86,7 @@ mod store;
 mod suspend;
 mod trash;
 mod users;
+mod workspaces;
 
 pub use error::BootFailure;
 pub use handle::{Handle, OutputCalls, Status};

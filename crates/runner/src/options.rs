@@ -50,6 +50,8 @@ pub struct Options {
     pub output_bytes_max: u64,
     /// Limits on the stored output of acknowledged attempts.
     pub retention: Retention,
+    /// Upper bound on the workspaces of finished runs together, in bytes. The most recently used one is retained in any case.
+    pub workspace_retention_bytes: u64,
     /// Keeps output until the archive has confirmed it, even if its task was purged or it exceeds the retention limits of count
     /// and age. The limit of bytes still applies, and at most 50,000 attempts are kept for this reason.
     pub archives_output: bool,
@@ -122,6 +124,7 @@ impl Options {
             fork_shims: true,
             output_bytes_max: 8 << 20,
             retention: Retention::default(),
+            workspace_retention_bytes: 10 << 30,
             archives_output: false,
             kill_grace: Duration::from_secs(2),
             heartbeat: Duration::from_secs(1),

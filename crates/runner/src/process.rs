@@ -3,6 +3,7 @@
 mod outcome;
 mod supervision;
 mod withdrawal;
+mod workspace;
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write};
@@ -43,6 +44,7 @@ use crate::shim::stage::Stage;
 use crate::shim::wire::{StartFile, Task};
 use crate::store::{self, Store};
 use crate::users;
+use crate::workspaces::{OpenError, Workspaces};
 
 /// Environment variable with the checkpoint of an earlier attempt.
 const CHECKPOINT: &str = "TASKD_CHECKPOINT";
@@ -53,6 +55,7 @@ pub(crate) struct Shims {
     pub(crate) launcher: Launcher,
     pub(crate) node: NodeId,
     pub(crate) store: Store,
+    pub(crate) workspaces: Arc<Workspaces>,
     pub(crate) output_bytes_max: u64,
     /// Time between SIGTERM and SIGKILL when the fence is about to expire.
     pub(crate) fence_grace: Duration,
@@ -128,7 +131,7 @@ pub(crate) async fn run(
         is_standalone,
         reports,
     } = params;
-    let StartContext { variables, inputs, wants_result, capture, wants_tail } = context;
+    let StartContext { variables, inputs, wants_result, capture, wants_tail, workspace } = context;
     let clock = Arc::clone(&control.clock);
     let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
     let permit = loop {
@@ -145,6 +148,25 @@ pub(crate) async fn run(
         }
     };
     let start_by = time::Instant::now() + START_TIMEOUT;
+    let workspace_dir = workspace.as_ref().map(|it| shims.workspaces.dir(it));
+    let (mut permit, mut enters_workspace) = (permit, false);
+    if let Some(workspace) = workspace {
+        let (own, now_ms) = (Arc::clone(&shims), clock.wall().0);
+        let opening =
+            try_blocking(
+                move || Ok(workspace::open(&own, &workspace, now_ms).map(|exists| (permit, exists))),
+            );
+        let Ok(opened) = time::timeout_at(start_by, opening).await else {
+            return withdrawn(&shims.store, attempt, control.request(), &clock);
+        };
+        match opened.unwrap_or_else(|error| Err(OpenError::Io(error))) {
+            Ok((returned, exists)) => {
+                (permit, enters_workspace) = (returned, exists && process.cwd.is_none())
+            }
+            Err(error) => return workspace::rejected(&shims, attempt, error, &clock),
+        }
+    }
+    let cwd = workspace_dir.as_ref().filter(|_| enters_workspace).map(|it| it.path.clone()).or(process.cwd);
     let Permit { until, is_alone } = match control.check_start() {
         Ok(permit) => permit,
         Err(end) => return Ended::never_started(attempt, end, &clock),
@@ -162,17 +184,19 @@ pub(crate) async fn run(
         has_inputs,
         wants_result,
         capture,
+        workspace: workspace_dir,
     });
     let mut order = StartFile {
         attempt,
         task: Task {
             argv: process.argv,
             env,
-            uses_attempt_dir: Some(process.cwd.is_none()),
-            cwd: process.cwd.unwrap_or_else(|| dir.join(store::WORK)),
+            uses_attempt_dir: Some(cwd.is_none()),
+            cwd: cwd.unwrap_or_else(|| dir.join(store::WORK)),
             stdin: process.stdin.is_some().then(|| dir.join(store::STDIN)),
             context,
             stage: Stage {
+                trusts_cwd: enters_workspace,
                 umask: process.umask,
                 resources: process.resources,
                 unfit: dir.join(store::UNFIT),
@@ -207,7 +231,7 @@ pub(crate) async fn run(
             let _permit = permit;
             if let Some(user) = user {
                 // Only operators may name another user than the general one.
-                order.task.stage.trusts_cwd = shims.user.as_ref() != Some(&user);
+                order.task.stage.trusts_cwd |= shims.user.as_ref() != Some(&user);
                 if let Err(error) = order.task.become_user(&user, shims.supplementary_groups) {
                     let fault = Fault::own(format!("run a command as user {user:?}"), &error);
                     return Ok(Err((fault, Some(NodeProblem::NoUser(user)))));

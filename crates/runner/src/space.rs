@@ -99,6 +99,11 @@ pub(crate) fn fill_reserve(root: &Path) {
     }
 }
 
+/// Returns true if the disk is known to have little free space or few free inodes.
+pub(crate) fn is_nearly_full(root: &Path) -> bool {
+    statvfs(root).is_ok() && !is_ample(root)
+}
+
 fn is_ample(root: &Path) -> bool {
     statvfs(root).is_ok_and(|disk| {
         // File systems without a fixed size or number of inodes report zero.

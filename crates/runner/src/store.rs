@@ -7,6 +7,7 @@
 //!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/ context/, and exit.json: the unacknowledged
 //!                                   outcome, which becomes done.json when a leader has acknowledged it;
 //!                                   archived.json bulk purged: the state of the output's upload to the archive
+//!     workspaces/<run>.<key>/       the files that the commands of a run share
 //!     removed/                      temporary directories of the daemon, discarded at each boot
 //!     trash/                        trees that are being removed, or could not be removed
 //!     reserve/                      space that is released for a start on a full disk
@@ -43,6 +44,8 @@ use crate::users;
 pub(crate) const RUNNER: &str = "runner";
 /// Directory with a directory for each attempt.
 pub(crate) const ATTEMPTS: &str = "attempts";
+/// Directory with a directory for each workspace.
+pub(crate) const WORKSPACES: &str = "workspaces";
 /// Directory with the daemon's temporary directories. Earlier releases also renamed attempts into it.
 pub(crate) const REMOVED: &str = "removed";
 /// Directory with the trees that await removal.
@@ -285,7 +288,13 @@ impl Store {
     /// Creates missing directories again below the root. Does not create the root itself: if it is missing, its disk may not be
     /// mounted.
     pub(crate) fn restore(&self) -> io::Result<()> {
-        for dir in [self.attempts(), self.refused(), self.removed(), self.root.join(TRASH)] {
+        for dir in [
+            self.attempts(),
+            self.refused(),
+            self.removed(),
+            self.root.join(TRASH),
+            self.root.join(WORKSPACES),
+        ] {
             match DirBuilder::new().mode(0o700).create(dir) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 made => made?,
@@ -294,6 +303,7 @@ impl Store {
         // Without other users, nobody has to pass.
         if users::can_change() {
             let_through(&self.attempts());
+            let_through(&self.root.join(WORKSPACES));
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::blocking;
 use crate::metrics::Metrics;
 use crate::space;
-use crate::store::{self, ATTEMPTS, REMOVED, TRASH};
+use crate::store::{self, ATTEMPTS, REMOVED, TRASH, WORKSPACES};
 
 /// Number of entries removed from one tree before the next tree gets its turn: about a second of work.
 const SLICE_ENTRIES: u64 = 50_000;
@@ -62,7 +62,8 @@ impl Trash {
         Self { root, queue: Mutex::default(), wake: Notify::new() }
     }
 
-    fn schedule(&self, tree: PathBuf) {
+    /// Schedules the removal of a tree in place.
+    pub(crate) fn schedule(&self, tree: PathBuf) {
         self.queue.lock().due.insert(tree);
         self.wake.notify_one();
     }
@@ -101,27 +102,33 @@ impl Trash {
         self.discard(Directory::open(&self.root.join(ATTEMPTS))?, tree, &attempt.to_string())
     }
 
+    /// Moves a workspace into the trash. Blocking. After a failure, the workspace is intact.
+    pub(crate) fn discard_workspace(&self, name: &str) -> io::Result<()> {
+        self.rename(Directory::open(&self.root.join(WORKSPACES))?, name.as_ref(), name)
+    }
+
     /// Renames `tree`, an entry of `parent`, to `label` in the trash, and schedules its removal. If the rename fails, schedules the
     /// removal in place and returns the error.
     fn discard(&self, parent: impl AsFd, tree: PathBuf, label: &str) -> io::Result<()> {
-        let mut failure = Errno::EXIST;
+        let renamed = self.rename(parent, name_of(&tree), label);
+        renamed.inspect_err(|_| self.schedule(tree))
+    }
+
+    /// Renames an entry of `parent` to `label` in the trash, and schedules its removal.
+    fn rename(&self, parent: impl AsFd, name: &OsStr, label: &str) -> io::Result<()> {
         for number in 0..NAMES_MAX {
             let target = Path::new(TRASH).join(format!("{label}.{number}"));
-            match renameat(&parent, name_of(&tree), CWD, self.root.join(&target)) {
+            match renameat(&parent, name, CWD, self.root.join(&target)) {
                 Ok(()) => {
                     self.schedule(target);
                     return Ok(());
                 }
                 Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR | Errno::ISDIR) => {}
                 Err(Errno::NOENT) if self.root.join(TRASH).is_dir() => return Ok(()),
-                Err(errno) => {
-                    failure = errno;
-                    break;
-                }
+                Err(errno) => return Err(errno.into()),
             }
         }
-        self.schedule(tree);
-        Err(failure.into())
+        Err(Errno::EXIST.into())
     }
 
     /// Performs the scheduled removals on one blocking thread at a time, and keeps the [reserve](space) filled.

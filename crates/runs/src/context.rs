@@ -11,6 +11,7 @@ use task_engine::Engine;
 use task_store::Task;
 
 use crate::Runs;
+use crate::workspaces::workspace;
 
 impl Runs {
     /// Returns the variables and inputs that a command receives from its run and that run's schedule.
@@ -49,6 +50,10 @@ impl Runs {
             inputs: self.step_inputs(engine, task).map(Input::to_json),
             wants_result: task.step_of().is_some(),
             wants_tail: false,
+            workspace: task.step_of().and_then(|of| {
+                let active = self.active.get(&of.run)?;
+                workspace(engine, &active.run, &active.users, task)
+            }),
         }
     }
 
@@ -57,7 +62,7 @@ impl Runs {
         let of = task.step_of()?;
         let run = &self.active.get(&of.run)?.run;
         // The inputs were checked before the step's first task was created, and do not change.
-        run.inputs(run.step_id(&of.step)?, &|id| engine.step_result(id)).ok()
+        run.inputs(run.step_id(&of.step)?, of.index, &|id| engine.step_result(id)).ok()
     }
 
     /// Returns the inputs of a step that runs on a worker. A skipped step and a fan-out have the ID of the run.

@@ -1,31 +1,43 @@
 //! The final state of a run, and its explanation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jobs::{Run, StepId};
-use proto::TaskId;
+use jobs::{Mode, Run, StepId};
 use proto::level::names;
 use proto::progress::Progress;
 use proto::task::TaskState;
+use proto::worker::INPUTS_BYTES_MAX;
+use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now, why_finished};
-use task_store::Task;
+use task_store::{RunRecord, Task};
 
 use crate::Active;
-use crate::load::timeout_ms;
+use crate::load::{restore, timeout_ms};
 
 /// Number of pending cleanups that a run's note names.
 const CLEANUPS_NAMED: usize = 3;
 
-/// Finishes a run without unfinished tasks. `is_complete` tells that it has succeeded.
-pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, is_complete: bool) {
+/// The reason why a run finishes.
+pub(crate) enum End {
+    /// All steps have succeeded or were not needed.
+    Complete,
+    /// A step has failed, or the run was stopped.
+    Incomplete,
+    /// The run lacks nodes, for this reason.
+    Rejected(String),
+}
+
+/// Finishes a run without unfinished tasks.
+pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active: Active, end: End) {
     let Some(task) = engine.db().get(id) else { return };
     let (run, record) = (&active.run, task.run.as_deref().cloned().unwrap_or_default());
     let failure =
         first_failure(engine, run, (0..run.job().steps.len()).filter(|step| !run.is_cleanup(*step)));
     let obstacle = record.obstacle.as_ref().or(active.obstacle.as_ref().map(|(obstacle, _)| obstacle));
     let (mut state, mut note) = match task.state() {
-        _ if is_complete => (TaskState::Succeeded, None),
+        _ if matches!(end, End::Complete) => (TaskState::Succeeded, None),
+        _ if let End::Rejected(reason) = end => (TaskState::Failed, Some(reason)),
         TaskState::Cancelling if record.is_timed_out => {
             let timeout = Duration::from_millis(timeout_ms(task, run.job()).unwrap_or(0));
             let step = failure
@@ -52,17 +64,77 @@ pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active:
         }
         note = Some(note.map_or_else(|| pending.clone(), |note| format!("{pending}; {note}")));
     }
+    let note = note
+        .into_iter()
+        .chain(node_notes(engine, now, &active, &record, state))
+        .reduce(|all, next| format!("{all}; {next}"));
+    let result = (state == TaskState::Succeeded).then(|| final_result(engine, task, &active, &record));
     let tail =
         cleanup_failure.into_iter().chain(failure).find_map(|failure| engine.output_tail(failure.id()));
     if let Some(tail) = tail.filter(|_| state.is_failure()) {
         engine.annotate(id, Annotation::Output(tail));
     }
-    if state == TaskState::Succeeded {
-        let result = run.final_result(&|id| engine.step_result(id));
-        engine.annotate(id, Annotation::Result(result.ok()));
+    if let Some(result) = result {
+        engine.annotate(id, Annotation::Result(result));
     }
     engine.annotate(id, Annotation::Progress(Progress::default()));
     engine.finish_run(now, active.claim, state, note.as_deref());
+}
+
+/// Describes the progress of a run that has stopped between its nodes, its skipped nodes, and the loss of its workspace's node.
+fn node_notes(
+    engine: &Engine,
+    now: Now,
+    active: &Active,
+    record: &RunRecord,
+    state: TaskState,
+) -> impl Iterator<Item = String> + use<> {
+    let (job, (succeeded, _, all)) = (active.run.job(), active.visits.counts());
+    let progress =
+        (all > 0 && state != TaskState::Succeeded).then(|| format!("{succeeded} of {all} nodes succeeded"));
+    let is_lost = |node: &&NodeId| engine.node_problem(now, node, &[], false).is_some();
+    let lost = record.node.as_ref().filter(|_| !job.node_by_node && state.is_failure()).filter(is_lost).map(|node| {
+        format!("the workspace is on {node}: resume the run when that node is available, or use taskd job resume --start-over")
+    });
+    [progress, active.visits.skip_note(record), lost].into_iter().flatten()
+}
+
+/// Returns the result of a successful run, or `None` if a part of it is not available or it is too large.
+fn final_result(
+    engine: &Engine,
+    task: &Task,
+    Active { run, visits, .. }: &Active,
+    record: &RunRecord,
+) -> Option<String> {
+    let results = |id| engine.step_result(id);
+    let result = if run.job().node_by_node {
+        let mut children: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for child in engine.db().steps_of(task) {
+            children.entry(child.step_of().and_then(|of| of.for_node.as_ref())).or_default().push(child);
+        }
+        let (lists, mut all, mut bytes) = (vec![None; run.job().steps.len()], Vec::new(), 0);
+        for node in visits.nodes().iter().filter(|node| visits.has_succeeded(node)) {
+            // In a later round, the last success of each step counts.
+            let later = RunRecord {
+                round: u32::MAX,
+                start_round: record.start_round,
+                node: Some(node.clone()),
+                ..RunRecord::default()
+            };
+            let (own, new) = (
+                children.remove(&Some(node)).unwrap_or_default(),
+                Run::new(run.job().clone(), run.params().clone()),
+            );
+            let result =
+                restore(engine, own, new, (&later, &lists), Mode::Normal).final_result(&results).ok()?;
+            bytes += result.len();
+            all.push((node, Some(result).filter(|_| bytes <= INPUTS_BYTES_MAX)?));
+        }
+        jobs::result_by_node(all)
+    } else {
+        run.final_result(&results).ok()?
+    };
+    Some(jobs::with_skipped_nodes(result, &visits.skipped(record)))
 }
 
 /// Returns the task whose failure came first, or else the first cancelled one. Within its step, a task that ran takes
@@ -86,7 +158,7 @@ fn first_failure<'a>(
 
 /// Describes why the task of a step counts as unsuccessful.
 pub(crate) fn step_failure(task: &Task) -> String {
-    if task.state() == TaskState::Succeeded {
+    if task.state() == TaskState::Succeeded && task.first_outcome() != TaskState::Succeeded {
         format!(
             "the task reported success only after it had become {}; retry the run to continue",
             task.first_outcome()
@@ -102,9 +174,10 @@ fn failure_note(run: &Run, failure: &Task) -> String {
     let (succeeded, total) = counts.unwrap_or_default();
     let what = if of.job.is_some() { format!("step {}", of.step) } else { "the task".to_owned() };
     let has_items = run.step_id(&of.step).is_some_and(|step| run.job().steps[step].for_each.is_some());
-    let place = match (&of.node, of.index) {
+    let place = match (of.for_node.as_ref().or(of.node.as_ref()), of.index) {
         (Some(node), None) => format!(" on {node}"),
         (Some(node), Some(_)) if !has_items => format!(" on {node} ({succeeded} of {total} nodes succeeded)"),
+        (Some(node), Some(index)) if of.for_node.is_some() => format!(" on {node} for item {index}"),
         (_, Some(index)) => format!(" for item {index} ({succeeded} of {total} items succeeded)"),
         (None, None) => String::new(),
     };

@@ -23,12 +23,15 @@ mod finish;
 mod gates;
 mod load;
 mod nodes;
+mod placing;
 mod resume;
 mod rounds;
 mod steps;
 #[cfg(test)]
 mod tests;
 mod views;
+mod visits;
+mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,12 +42,14 @@ use task_engine::RunClaim;
 use task_store::EventCursor;
 
 use self::nodes::Roster;
+use self::visits::Visits;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, why_gate};
 pub use self::nodes::Health;
 pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};
+pub use self::workspaces::workspace_states;
 
 /// A run's position in the order of submission, and its ID.
 type Position = (u64, TaskId);
@@ -73,6 +78,9 @@ pub struct Runs {
 struct Active {
     run: jobs::Run,
     claim: RunClaim,
+    visits: Visits,
+    /// The users of the steps that share the run's workspace.
+    users: Vec<Option<String>>,
     /// The reason why the run cannot create its next task, and the time at which that began.
     obstacle: Option<(String, Instant)>,
 }

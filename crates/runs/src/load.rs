@@ -43,27 +43,28 @@ pub(crate) fn load_as(engine: &Engine, task: &Task, mode: Mode) -> Run {
     };
     let record = task.run.as_deref().cloned().unwrap_or_default();
     let lists = node_lists(engine, task.id(), &record, run.job().steps.len());
-    restore(engine, task, run, (&record, &lists), mode)
+    restore(engine, engine.db().steps_of(task), run, (&record, &lists), mode)
 }
 
 pub(crate) fn node_lists(engine: &Engine, run: TaskId, record: &RunRecord, steps: usize) -> NodeLists {
     (0..steps).map(|step| engine.db().entry(Owner::Task(run), &nodes_entry(record, step))).collect()
 }
 
-/// Adds the tasks that still count to a new `run`.
-pub(crate) fn restore(
+/// Adds the tasks among `children` that still count to a new `run`.
+pub(crate) fn restore<'a>(
     engine: &Engine,
-    task: &Task,
-    mut run: Run,
+    children: impl IntoIterator<Item = &'a Task>,
+    run: Run,
     (record, lists): (&RunRecord, &NodeLists),
     mode: Mode,
 ) -> Run {
+    let mut run = run.on_node(record.node.clone());
     let steps = &run.job().steps;
     let consumers = steps.iter().filter(|step| step.undoes.is_none());
     let needed: BTreeSet<_> = consumers.flat_map(|step| &step.after).map(|it| &it.step).collect();
-    let tasks = engine.db().steps_of(task).filter_map(|child| {
+    let tasks = children.into_iter().filter_map(|child| {
         let of = child.step_of()?;
-        let step = run.step_id(&of.step).filter(|step| of.round >= record.valid_from(*step))?;
+        let step = run.step_of(of).filter(|step| of.round >= record.valid_from(*step))?;
         let is_cleanup = run.is_cleanup(step);
         let is_current = of.round == record.cleans_up.filter(|_| !is_cleanup).unwrap_or(record.round);
         let first = first_outcome(child);

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::StepId;
-use placement::{Need, Runner};
-use proto::operate::NodeState;
+use jobs::{Run, StepId};
+use placement::{Need, Runner, extract_requirements};
 use proto::placing::NODE_LABEL;
-use proto::task::{TaskSpec, TaskState};
+use proto::task::TaskState;
 use proto::{NodeId, TaskId, level};
 use serde::{Deserialize, Serialize};
 use task_engine::{Control, Engine, Now};
@@ -15,7 +14,7 @@ use task_store::{Database, Owner, RunRecord, Task};
 use crate::Runs;
 
 /// Time for which a task without a queue timeout waits for its node, in milliseconds. It covers a restart of the daemon.
-const UNAVAILABLE_MS: u64 = 30_000;
+pub(crate) const UNAVAILABLE_MS: u64 = 30_000;
 
 /// Time after which a node that is not responding counts as lost, or as removed if the cluster has no record of it, in milliseconds.
 const MISSING_MS: u64 = 15_000;
@@ -25,6 +24,14 @@ pub(crate) const NODES_PREFIX: &str = "nodes/";
 
 /// `Ok` if a node is responding, or the reason why it counts as lost.
 pub type Health = Result<(), &'static str>;
+
+/// The reason why a run has no nodes for its steps.
+pub(crate) enum Hold {
+    /// The run tries again later.
+    Wait(String),
+    /// The run or the step fails.
+    Reject(String),
+}
 
 /// The labels and the task kinds of a node, as the log stores them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +75,11 @@ impl Roster {
             .collect();
     }
 
+    /// Returns the time at which this leader first missed a node that is not responding, in Unix milliseconds.
+    pub(crate) fn missing_since_ms(&self, node: &NodeId) -> Option<u64> {
+        self.missing_since_ms.get(node).copied()
+    }
+
     /// Makes a task fail if it must run on one node and that node remains unavailable.
     pub(crate) fn watch(&mut self, task: &Task) {
         if task.step_of().is_some_and(|step| step.node.is_some() || step.has_cleanup) {
@@ -77,17 +89,44 @@ impl Roster {
 }
 
 impl Runs {
-    /// Returns the nodes that match a task: the available ones by name, and then the others.
+    /// Returns the nodes that match all of these steps, by name or in the order in which a parameter lists them.
     ///
     /// # Errors
-    /// The labels of a member are not known yet.
-    pub(crate) fn select_nodes(
+    /// The nodes are not known yet, none matches, or a parameter names one that does not match.
+    pub(crate) fn matching_nodes(
         &self,
         engine: &Engine,
         now: Now,
-        spec: &TaskSpec,
-    ) -> Result<Vec<NodeId>, String> {
-        let (roster, need) = (&self.roster, Need::of(spec));
+        run: &Run,
+        steps: &[StepId],
+    ) -> Result<Vec<NodeId>, Hold> {
+        let mut nodes = self.select_nodes(engine, now, &needs(run, steps)).map_err(Hold::Wait)?;
+        for names in BTreeSet::from_iter(steps.iter().filter_map(|step| run.named_nodes(*step))) {
+            let (known, mut seen) =
+                (BTreeMap::from_iter(nodes.iter().map(|it| (it.as_str(), it))), BTreeSet::new());
+            let named = names.into_iter().filter(|name| seen.insert(*name)).map(|name| {
+                known.get(name).map(|node| (*node).clone()).ok_or_else(|| {
+                    let name = text::excerpt(name, 64);
+                    Hold::Reject(format!(
+                        "node {name:?} is not in the cluster, or lacks a required kind or label"
+                    ))
+                })
+            });
+            nodes = named.collect::<Result<_, _>>()?;
+        }
+        match steps {
+            _ if !nodes.is_empty() => Ok(nodes),
+            [_] => Err(Hold::Reject("no node matches the task's kind and labels".to_owned())),
+            _ => Err(Hold::Reject("no node matches the kinds and labels of all steps".to_owned())),
+        }
+    }
+
+    /// Returns the nodes whose kinds and labels meet all needs, by name.
+    ///
+    /// # Errors
+    /// The labels of a member are not known yet.
+    fn select_nodes(&self, engine: &Engine, now: Now, needs: &[Need]) -> Result<Vec<NodeId>, String> {
+        let roster = &self.roster;
         let members =
             engine.fleet().iter().filter(|(_, runner)| runner.member.is_some()).map(|(node, _)| node.clone());
         let absent: Vec<NodeId> =
@@ -104,23 +143,23 @@ impl Runs {
                 .get(&node)
                 .is_none_or(|ms| now.wall_ms.saturating_sub(*ms) < MISSING_MS);
             let matches = match runner.and_then(Profile::of).or_else(|| roster.profiles.get(&node).cloned()) {
-                Some(profile) => profile.matches(&need),
+                Some(profile) => needs.iter().all(|need| profile.matches(need)),
                 None if is_new && runner.is_some_and(|runner| runner.member.is_some()) => {
                     return Err(format!("waiting for the first heartbeat of node {node}"));
                 }
                 // A node with unknown labels might match, so it is reported.
-                None => need.labels.iter().all(|(key, value)| key != NODE_LABEL || value == node.as_str()),
+                None => needs
+                    .iter()
+                    .flat_map(|need| &need.labels)
+                    .all(|(key, value)| key != NODE_LABEL || value == node.as_str()),
             };
             nodes.extend(matches.then_some(node));
         }
-        nodes.sort_by_cached_key(|node| {
-            engine.node_state(now, node, engine.fleet().get(node)) != NodeState::Ready
-        });
         Ok(nodes)
     }
 
     /// Returns true if the cluster no longer has a record of a node, because an operator has removed it or it left long ago.
-    fn is_removed(&self, engine: &Engine, now_ms: u64, node: &NodeId) -> bool {
+    pub(crate) fn is_removed(&self, engine: &Engine, now_ms: u64, node: &NodeId) -> bool {
         let roster = &self.roster;
         // A node that has just left is neither a member nor listed as absent for a moment.
         let is_settled = roster.listed.contains(node)
@@ -203,8 +242,15 @@ impl Runs {
         let Some(task) = engine.db().get(id).filter(|task| !task.state().is_final()) else { return };
         let Some((reason, known_ms)) = engine.unavailability(now, task) else {
             self.roster.pinned.insert(id, None);
-            return;
+            return engine.assign_despite_drain(now, id);
         };
+        let node = task.step_of().and_then(|of| of.node.as_ref()).filter(|_| task.is_cleanup());
+        if let Some(node) = node.filter(|node| self.is_removed(engine, now.wall_ms, node)) {
+            let reason = format!(
+                "node {node} is no longer in the cluster; to continue without this cleanup, use taskd job resume --skip-cleanup"
+            );
+            return engine.abort(now, id, TaskState::Failed, &reason);
+        }
         let since_ms = since_ms.or(known_ms).unwrap_or(now.wall_ms);
         // An explicit timeout counts from the creation of the task, so that it can wait for a node that is already absent.
         let until_ms = match task.spec.rules().queue_timeout_ms {
@@ -217,6 +263,16 @@ impl Runs {
             self.roster.pinned.insert(id, Some(since_ms));
         }
     }
+}
+
+/// Returns the distinct needs of these steps, including their users and capabilities.
+pub(crate) fn needs(run: &Run, steps: &[StepId]) -> Vec<Need> {
+    let needs = steps.iter().map(|step| {
+        let mut task = run.selector(*step);
+        extract_requirements(&mut task);
+        Need::of(&task)
+    });
+    BTreeSet::from_iter(needs).into_iter().collect()
 }
 
 /// Returns the name of the run's entry that lists the nodes of a step. A step that is resumed keeps its list.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jobs::{Mode, Run, StepId};
 use proto::api::{ApiError, ApiErrorKind};
-use proto::job::{JobStep, PlannedStep, Resume, ResumePlan};
+use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan};
 use proto::task::TaskState;
 use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Definition, Engine, Unmet, invalid};
@@ -30,7 +30,7 @@ impl Repetition {
         let round = record.cleans_up.unwrap_or(record.round);
         for (child, of) in engine.db().steps_of(task).filter_map(|child| Some((child, child.step_of()?))) {
             let is_valid = |step: &StepId| of.round >= round.max(record.valid_from(*step));
-            let Some(step) = run.step_id(&of.step).filter(is_valid) else { continue };
+            let Some(step) = run.step_of(of).filter(is_valid) else { continue };
             let outcome = first_outcome(child);
             if run.is_cleanup(step) {
                 restart.extend(child.has_lost_result().then_some(step));
@@ -41,6 +41,7 @@ impl Repetition {
             }
         }
         restart.extend(run.after_pending_cleanups());
+        restart.extend((0..run.job().steps.len()).filter(|_| record.starts_over));
         let restart = Vec::from_iter(restart);
         Self { repeated: run.to_repeat(&failed, &restart), failed, restart }
     }
@@ -57,10 +58,17 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
         started_ms: last.started_ms,
         valid_from: last.valid_from,
         definition: last.definition,
+        locks: last.locks,
+        node: last.node,
+        workspace: last.workspace,
+        start_round: last.start_round,
         ..RunRecord::default()
     };
     if run.pending_cleanups().next().is_some() {
         (next.cleans_up, next.restart) = (last.cleans_up.or(Some(last.round)), restart);
+        (next.starts_over, next.waives_cleanup) = (last.starts_over, last.waives_cleanup);
+    } else if last.starts_over {
+        (next.start_round, next.node, next.workspace) = (next.round, None, None);
     } else if task.spec.rules().job.is_some() {
         next.valid_from.resize(run.job().steps.len(), 0);
         repeated.iter().for_each(|step| next.valid_from[*step] = next.round);
@@ -117,12 +125,15 @@ pub fn plan_resume(
     engine.check_retry(task, Unmet::Reject)?;
     let old = load_as(engine, task, Mode::Abandoned);
     let mut record = task.run.as_deref().cloned().unwrap_or_default();
+    (record.starts_over, record.waives_cleanup) =
+        (record.starts_over || options.start_over, options.skip_cleanup);
     // A run that has failed before it received a definition gets the current one in any case.
     let replacement = (options.current_definition || old.job().steps.is_empty())
         .then(|| replace_definition(engine, task, &old, &mut record))
         .transpose()?;
     let new = replacement.as_ref().map(|(Definition { job, params }, lists)| {
-        restore(engine, task, Run::new(job.clone(), params.clone()), (&record, lists), Mode::Abandoned)
+        let run = Run::new(job.clone(), params.clone());
+        restore(engine, engine.db().steps_of(task), run, (&record, lists), Mode::Abandoned)
     });
     let run = new.as_ref().unwrap_or(&old);
     check_pending_cleanups(&old, run)?;
@@ -136,7 +147,11 @@ pub fn plan_resume(
     });
     let plan = ResumePlan {
         run: id,
-        cleanups: run.pending_cleanups().map(|step| run.job().steps[step].name.clone()).collect(),
+        cleanups: run
+            .pending_cleanups()
+            .filter(|_| !options.skip_cleanup)
+            .map(|step| run.job().steps[step].name.clone())
+            .collect(),
         steps: steps.collect(),
         outdated: engine.job(name).is_ok_and(|job| job != run.job()),
     };
@@ -164,7 +179,15 @@ fn replace_definition(
             "the run's parameters do not fit the current definition of job {name}: {message}; start a new run"
         ))
     })?;
-    jobs::check_locks(&job, &task.spec.rules().limits).map_err(invalid)?;
+    jobs::check_locks(&job, &params, &task.spec.rules().limits).map_err(invalid)?;
+    let placing = |job: &Job| (job.node_by_node, job.workspace_bytes.is_some());
+    let is_fresh = record.starts_over && old.pending_cleanups().next().is_none();
+    if placing(&job) != placing(old.job()) && !old.job().steps.is_empty() && !is_fresh {
+        let message = "cannot resume with the current definition, because it changes workspace or node_by_node; complete any \
+                       pending cleanups, and then add --start-over";
+        return Err(ApiError::new(ApiErrorKind::Conflict, message));
+    }
+    record.locks = jobs::run_locks(&job, &params);
     let old_lists = node_lists(engine, task.id(), record, old.job().steps.len());
     let [old_setups, new_setups] = [old.job(), &job].map(|job| {
         std::collections::BTreeSet::from_iter(job.steps.iter().filter_map(|it| it.undoes.clone()))

@@ -11,7 +11,8 @@ use task_store::{EventCursor, Task, TaskEvent};
 use crate::load::{load_run, timeout_ms};
 use crate::nodes::Health;
 use crate::resume::next_record;
-use crate::{Active, Position, Runs};
+use crate::visits::Visits;
+use crate::{Active, Position, Runs, workspaces};
 
 /// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
 const WORK_MAX: usize = 1_000;
@@ -157,8 +158,9 @@ impl Runs {
             self.roster.watch(step);
         }
         self.due.insert((task.order(), id));
-        let claim = engine.claim_run(now, id, deadline);
-        self.active.insert(id, Box::new(Active { run, claim, obstacle: None }));
+        let visits = task.run.as_deref().map(|record| Visits::load(engine, id, record)).unwrap_or_default();
+        let (users, claim) = (workspaces::users(&run), engine.claim_run(now, id, deadline));
+        self.active.insert(id, Box::new(Active { run, claim, visits, users, obstacle: None }));
         self.stop_steps(engine, now, id);
     }
 

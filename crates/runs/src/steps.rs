@@ -10,11 +10,13 @@ use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
-use crate::finish::finish_run;
+use crate::finish::{End, finish_run};
 use crate::gates::with_open_gate;
 use crate::load::{first_outcome, is_on_all_nodes, load_run, mode, prepare_stored};
-use crate::nodes::nodes_entry;
+use crate::nodes::{Hold, nodes_entry};
+use crate::placing::{Placed, needs_placing};
 use crate::resume::next_record;
+use crate::visits::Visits;
 use crate::{Active, Position, Runs};
 
 /// Number of unfinished tasks of one run. It bounds the work of cancelling the run.
@@ -22,6 +24,9 @@ const OPEN_MAX: usize = ITEMS_MAX;
 
 /// Time after which a run without unfinished tasks fails if it cannot create the next one.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The note of a cleanup that an operator has waived.
+const WAIVED: &str = "an operator skipped this cleanup when resuming the run";
 
 /// The reason why a run cannot create its next task.
 enum Obstacle {
@@ -99,7 +104,17 @@ impl Runs {
         active.run.restrict(mode(task));
         let parent =
             Parent { id, spec: task.spec.clone(), record: task.run.as_deref().cloned().unwrap_or_default() };
-        let obstacle = self.create_steps(engine, now, &parent, &mut active.run, room, work).err();
+        let is_placing = needs_placing(task, &active.run);
+        let obstacle =
+            match is_placing.then(|| self.place(engine, now, id, &mut active, parent.record.clone())) {
+                None => self.create_steps(engine, now, &parent, &mut active, room, work).err(),
+                Some(Ok(Placed::Ready)) => None,
+                Some(Ok(Placed::Complete)) => return finish_run(engine, now, id, *active, End::Complete),
+                Some(Err(Hold::Wait(reason))) => Some(Obstacle::Other(reason)),
+                Some(Err(Hold::Reject(reason))) => {
+                    return finish_run(engine, now, id, *active, End::Rejected(reason));
+                }
+            };
         let is_idle = active.run.open().len() == 0;
         let since = active.obstacle.take().filter(|_| is_idle).map_or(now.at, |(_, since)| since);
         active.obstacle = obstacle.map(|obstacle| match obstacle {
@@ -116,18 +131,24 @@ impl Runs {
             engine.annotate(id, Annotation::Round(RunRecord { obstacle, ..parent.record }));
             _ = engine.cancel(now, id);
         } else if has_timed_out {
-            return finish_run(engine, now, id, *active, false);
+            return finish_run(engine, now, id, *active, End::Incomplete);
+        } else if is_placing || engine.db().get(id).is_some_and(|task| needs_placing(task, &active.run)) {
+            self.due.extend(active.obstacle.is_none().then_some(position));
         } else if is_idle && let Some(has_succeeded) = active.run.outcome() {
+            // A run that proceeds node by node succeeds only when it finds no further node.
+            let has_succeeded = has_succeeded && !active.run.job().node_by_node;
             let is_clean =
                 parent.record.cleans_up.is_some() && active.run.pending_cleanups().next().is_none();
             let next = engine.db().get(id).filter(|_| is_clean).map(|task| next_record(engine, task));
             match next.filter(|(_, repeats)| *repeats || !has_succeeded) {
                 Some((record, _)) if is_running => {
+                    active.visits = Visits::load(engine, id, &record);
                     engine.annotate(id, Annotation::Round(record));
                     active.run = engine.db().get(id).map_or(active.run, |task| load_run(engine, task));
                     self.due.insert(position);
                 }
-                next => return finish_run(engine, now, id, *active, has_succeeded && next.is_none()),
+                None if has_succeeded => return finish_run(engine, now, id, *active, End::Complete),
+                _ => return finish_run(engine, now, id, *active, End::Incomplete),
             }
         }
         if active.obstacle.is_some() {
@@ -135,7 +156,7 @@ impl Runs {
         } else if *work == 0 {
             self.due.insert(position);
         }
-        engine.annotate(id, Annotation::Progress(with_open_gate(&active.run, progress(&active.run))));
+        engine.annotate(id, Annotation::Progress(with_open_gate(&active.run, progress(&active))));
         self.active.insert(id, active);
     }
 
@@ -146,7 +167,7 @@ impl Runs {
         engine: &mut Control<'_>,
         now: Now,
         parent: &Parent,
-        run: &mut Run,
+        Active { run, visits, .. }: &mut Active,
         room: &mut u64,
         work: &mut usize,
     ) -> Result<(), Obstacle> {
@@ -160,7 +181,7 @@ impl Runs {
                 if is_first && run.is_cleanup(step) && has_open_attempts(engine, run) {
                     return Err(Obstacle::OpenAttempt);
                 }
-                match is_first.then(|| run.inputs(step, &|id| engine.step_result(id))) {
+                match is_first.then(|| run.inputs(step, index, &|id| engine.step_result(id))) {
                     Some(Err(problem)) => (step, None, Some(problem)),
                     _ => (step, index, None),
                 }
@@ -176,16 +197,14 @@ impl Runs {
                 }
                 let selected = run.select(step, &|id| engine.step_result(id));
                 let nodes = (selected == Ok(true) && is_on_all_nodes(run, step))
-                    .then(|| self.select_nodes(engine, now, &run.job().steps[step].task));
+                    .then(|| self.step_nodes(engine, now, run, step, visits));
                 let prepared = match nodes.transpose() {
                     _ if selected != Ok(true) => selected.map(drop),
-                    Err(reason) => {
+                    Err(Hold::Wait(reason)) => {
                         (from, awaited) = (step + 1, Some(reason));
                         continue;
                     }
-                    Ok(Some(nodes)) if nodes.is_empty() => {
-                        Err("no node matches the task's kind and labels".to_owned())
-                    }
+                    Err(Hold::Reject(reason)) => Err(reason),
                     Ok(nodes) => {
                         if let Some(nodes) = &nodes {
                             engine.put_entry(
@@ -220,11 +239,15 @@ impl Runs {
                 }
             }
             *work -= 1;
-            self.create_step(engine, now, run, (step, index), spec, problem);
+            let waived = (parent.record.waives_cleanup && run.is_cleanup(step))
+                .then(|| (TaskState::Succeeded, WAIVED.to_owned()));
+            let end = waived.or(problem.map(|problem| (TaskState::Failed, problem)));
+            self.create_step(engine, now, run, (step, index), spec, end);
         }
         rejected.or(awaited.map(Obstacle::Other)).map_or(Ok(()), Err)
     }
 
+    /// Creates the task of a step. With `end`, the task immediately receives that state and note instead of starting.
     fn create_step(
         &mut self,
         engine: &mut Control<'_>,
@@ -232,7 +255,7 @@ impl Runs {
         run: &mut Run,
         (step, index): (StepId, Option<u32>),
         spec: TaskSpec,
-        problem: Option<String>,
+        end: Option<(TaskState, String)>,
     ) {
         // The ID need not be predictable, because a task that is not in the log has never started.
         let mut id = TaskId::from_u128(engine.random_id());
@@ -241,8 +264,8 @@ impl Runs {
         }
         engine.create(now, id, spec);
         run.created(step, index, id);
-        if let Some(problem) = problem {
-            engine.abort(now, id, TaskState::Failed, &problem);
+        if let Some((state, note)) = end {
+            engine.abort(now, id, state, &note);
         } else if let Some(task) = engine.db().get(id) {
             self.roster.watch(task);
         }
@@ -265,7 +288,7 @@ fn admit(engine: &Engine, run: TaskId, spec: &TaskSpec, is_idle: bool, room: u64
 }
 
 /// Returns true if a task has finished although one of its attempts may still run. A late success has this effect.
-fn has_open_attempts(engine: &Engine, run: &Run) -> bool {
+pub(crate) fn has_open_attempts(engine: &Engine, run: &Run) -> bool {
     let ended =
         (0..run.job().steps.len()).flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| end.is_some());
     ended
@@ -273,9 +296,13 @@ fn has_open_attempts(engine: &Engine, run: &Run) -> bool {
         .any(|task| task.attempts.iter().any(|it| it.end.is_none()))
 }
 
-/// Returns the number of finished steps, or of finished items if the run has a single step.
-pub(crate) fn progress(run: &Run) -> Progress {
+/// Returns the number of finished steps, of finished items if the run has a single step, or of nodes if it proceeds node by node.
+pub(crate) fn progress(Active { run, visits, .. }: &Active) -> Progress {
     let (done, all, unit) = match &run.job().steps[..] {
+        _ if run.job().node_by_node => {
+            let (succeeded, skipped, all) = visits.counts();
+            (succeeded + skipped, all, "nodes")
+        }
         [step] if run.total(0) > Some(1) => {
             let (counts, total) = (run.counts(0), run.total(0).unwrap_or(0));
             (

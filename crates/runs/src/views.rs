@@ -1,17 +1,21 @@
 //! Jobs and runs as clients see them.
 
+mod listing;
+
 use std::collections::BTreeMap;
 
-use jobs::{Run, StepId};
-use proto::TaskId;
+use jobs::StepId;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::job::{JobList, JobName, JobView, RunQuery, RunView, StepState, StepTask, StepView};
+use proto::job::{
+    Job, JobList, JobName, JobStep, JobView, RunQuery, RunView, StepOutline, StepState, StepTask, StepView,
+};
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
 use task_engine::{Engine, Now, Reason, limited_job};
 use task_store::Task;
 use text::excerpt;
 
+use self::listing::{Listed, Listing};
 use crate::Runs;
 use crate::finish::step_failure;
 use crate::gates::why_gate;
@@ -65,23 +69,32 @@ impl Runs {
                 &loaded
             }
         };
-        let steps = &run.job().steps;
+        let (steps, listing) = (&run.job().steps, Listing::new(engine, task, run));
         let selected = query.step.as_deref().map(|name| find_step(run, task.id(), name)).transpose()?;
         let steps = (0..steps.len()).map(|step| {
             let tasks = match selected {
-                Some(selected) if selected == step => run.tasks(step, query.offset).take(TASKS_MAX).collect(),
+                Some(selected) if selected == step => {
+                    listing.tasks(step, query.offset).take(TASKS_MAX).collect()
+                }
                 Some(_) => Vec::new(),
-                None => sample(run, step, sample_max(steps.len())),
+                None => sample(&listing, step, sample_max(steps.len())),
             };
-            step_view(engine, run, step, (record.round, is_stopped(task)), tasks)
+            step_view(engine, &listing, step, tasks)
         });
         let mut view = task.view(false);
         let current = task.spec.rules().job.as_ref().and_then(|name| engine.job(name).ok());
-        if let Some(note) = view.note.as_mut().filter(|_| current.is_some_and(|job| job != run.job())) {
+        if let Some(note) = view
+            .note
+            .as_mut()
+            .filter(|_| task.can_be_retried() && current.is_some_and(|job| job != run.job()))
+        {
             note.push_str(
                 "; the job has changed since this run began, and only a new run or taskd job resume \
                  --current-definition uses the new definition",
             );
+        }
+        if !task.state().is_final() {
+            view.note = view.note.or(listing.skip_note.clone());
         }
         Ok(RunView { task: view, params: run.params().clone(), round: record.round, steps: steps.collect() })
     }
@@ -123,7 +136,7 @@ impl Runs {
             None if record.cleans_up.is_some() => {
                 "the run completes its cleanups before it resumes".to_owned()
             }
-            None => format!("{} finished", progress(&active.run).message.unwrap_or_default()),
+            None => format!("{} finished", progress(active).message.unwrap_or_default()),
         };
         let setup = step.step_of().and_then(|of| of.undoes.as_ref());
         let name =
@@ -152,7 +165,9 @@ pub fn job_list(engine: &Engine, only: Option<&JobName>) -> Result<JobList, ApiE
         name: name.clone(),
         description: job.description.clone(),
         params: job.params.clone(),
-        steps: job.steps.iter().map(jobs::outline).collect(),
+        steps: job.steps.iter().map(|step| outline(job, step)).collect(),
+        workspace_bytes: job.workspace_bytes,
+        node_by_node: job.node_by_node,
         timeout_ms: job.timeout_ms,
         schedules: schedules.remove(name).unwrap_or_default(),
         recent: engine.db().job_results(name),
@@ -191,55 +206,55 @@ fn commands(job: &proto::job::Job) -> BTreeMap<String, Vec<String>> {
 /// Returns a finished run with as many of its steps' tasks as the archive stores.
 pub fn archived_run(engine: &Engine, task: &Task) -> RunView {
     let (run, round) = (load_run(engine, task), task.run.as_ref().map_or(0, |record| record.round));
-    let count = run.job().steps.len();
+    let (count, listing) = (run.job().steps.len(), Listing::new(engine, task, &run));
     let mut left = ARCHIVED_TASKS_MAX;
     let steps = (0..count).map(|step| {
-        let mut tasks: Vec<_> = run.tasks(step, 0).take(left + 1).collect();
+        let mut tasks: Vec<_> = listing.tasks(step, 0).take(left + 1).collect();
         if tasks.len() > left {
-            tasks = sample(&run, step, left.max(sample_max(count)));
+            tasks = sample(&listing, step, left.max(sample_max(count)));
             tasks.sort_unstable_by_key(|(index, ..)| *index);
         }
         left = left.saturating_sub(tasks.len());
-        step_view(engine, &run, step, (round, is_stopped(task)), tasks)
+        step_view(engine, &listing, step, tasks)
     });
     RunView { task: task.view(false), params: run.params().clone(), round, steps: steps.collect() }
 }
 
-fn step_view(
-    engine: &Engine,
-    run: &Run,
-    step: StepId,
-    (round, is_stopped): (u32, bool),
-    listed: Vec<(u32, TaskId, Option<TaskState>)>,
-) -> StepView {
-    let (state, counts) = (run.state(step, is_stopped), run.counts(step));
-    let all = run.tasks(step, 0).filter_map(|(_, id, _)| engine.db().get(id));
+/// Returns the outline of a step. In a job that runs node by node, every step has tasks for all nodes.
+fn outline(job: &Job, step: &JobStep) -> StepOutline {
+    let outline = jobs::outline(step);
+    StepOutline { all_nodes: outline.all_nodes || job.node_by_node, ..outline }
+}
+
+fn step_view(engine: &Engine, listing: &Listing<'_>, step: StepId, listed: Vec<Listed>) -> StepView {
+    let (run, round, state, counts) = (listing.run, listing.round, listing.state(step), listing.counts(step));
+    let all = listing.tasks(step, 0).filter_map(|(_, id, _)| engine.db().get(id));
     // The times of a resumed step cover its latest round, as those of the run do.
     let is_current = move |task: &&Task| task.step_of().is_some_and(|of| of.round == round);
     let is_resumed = all.clone().any(|task| is_current(&task));
     let all = all.filter(move |task| !is_resumed || is_current(task));
     let tasks = listed.into_iter().filter_map(|(index, id, end)| {
-        let item = run.item(step, index).map(|item| excerpt(&item, ITEM_BYTES_MAX));
+        let item = listing.item(step, index).map(|item| excerpt(&item, ITEM_BYTES_MAX));
         Some(StepTask { index, item, ..step_task(engine, engine.db().get(id)?, end) })
     });
     StepView {
-        step: jobs::outline(&run.job().steps[step]),
+        step: outline(run.job(), &run.job().steps[step]),
         state,
-        total: run.total(step).unwrap_or(0),
+        total: listing.total(step),
         running: counts.running,
         succeeded: counts.succeeded,
         failed: counts.failed,
-        failure_allowed: run.is_failure_allowed(step),
+        failure_allowed: run.is_failure_allowed(step) && state == StepState::Failed,
         started_ms: all.clone().filter_map(first_start_ms).min(),
         finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
         tasks: tasks.collect(),
-        remaining_nodes: run.remaining_nodes(step).take(NODES_MAX).cloned().collect(),
+        remaining_nodes: listing.remaining_nodes(step).take(NODES_MAX).cloned().collect(),
     }
 }
 
 /// Describes the task of a plain step. `end` is the outcome that its run has recorded.
 pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) -> StepTask {
-    let pinned = task.step_of().and_then(|of| of.node.clone());
+    let pinned = task.step_of().and_then(|of| of.node.clone().or(of.for_node.clone()));
     StepTask {
         id: task.id(),
         index: 0,
@@ -251,7 +266,9 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
         started_ms: first_start_ms(task),
         finished_ms: task.finished_ms,
         progress: task.progress().cloned(),
-        reason: end.filter(|end| *end != TaskState::Succeeded).map(|_| step_failure(task)),
+        reason: end
+            .filter(|end| *end != TaskState::Succeeded || task.is_cleanup() && task.note.is_some())
+            .map(|_| step_failure(task)),
         result: engine.step_result(task.id()).ok().flatten().map(|result| excerpt(&result, RESULT_BYTES_MAX)),
         gate: task.gate().cloned().map(Box::new),
         may_signal: false,
@@ -286,19 +303,13 @@ fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
     (reason, Some(format!("taskd task why {}", holder.task)))
 }
 
-fn is_stopped(run: &Task) -> bool {
-    // A cancelled run fails if one of its cleanups does.
-    matches!(run.state(), TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut)
-        || run.state() == TaskState::Failed && run.previous_state() == Some(TaskState::Cancelling)
-}
-
 /// Returns the number of tasks that each step lists in the view of a run with this many steps.
 fn sample_max(steps: usize) -> usize {
     (TASKS_MAX / steps.max(1)).clamp(1, SAMPLE_MAX)
 }
 
 /// Returns up to `max` tasks of a step: the unsuccessful ones, then the unfinished ones, then the others.
-fn sample(run: &Run, step: StepId, max: usize) -> Vec<(u32, TaskId, Option<TaskState>)> {
+fn sample(listing: &Listing<'_>, step: StepId, max: usize) -> Vec<Listed> {
     let rank = |end: Option<TaskState>| match end {
         Some(state) if state.is_failure() => 0,
         None => 1,
@@ -306,7 +317,7 @@ fn sample(run: &Run, step: StepId, max: usize) -> Vec<(u32, TaskId, Option<TaskS
         Some(_) => 3,
     };
     (0..4)
-        .flat_map(|wanted| run.tasks(step, 0).filter(move |(.., end)| rank(*end) == wanted))
+        .flat_map(|wanted| listing.tasks(step, 0).filter(move |(.., end)| rank(*end) == wanted))
         .take(max)
         .collect()
 }

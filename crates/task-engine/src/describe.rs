@@ -23,7 +23,10 @@ pub fn why_finished(task: &Task) -> (String, Option<String>) {
     let end = last_end(task);
     let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
     if let Some(note) = &task.note {
-        return (note.to_string(), retry);
+        return (
+            note.to_string(),
+            retry.filter(|_| task.state() != TaskState::Succeeded || task.has_lost_result()),
+        );
     }
     match task.state() {
         TaskState::Succeeded if task.has_lost_result() => {

@@ -189,6 +189,12 @@ pub(crate) struct ResumeArgs {
     /// Continue with the job's current definition instead of the run's own
     #[arg(long)]
     pub(crate) current_definition: bool,
+    /// Repeat all steps, on newly selected nodes and with an empty workspace
+    #[arg(long, conflicts_with = "from")]
+    pub(crate) start_over: bool,
+    /// Treat the pending cleanups as done, for example because their node no longer exists
+    #[arg(long)]
+    pub(crate) skip_cleanup: bool,
     /// Show which steps would run, without resuming the run
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -35,6 +35,8 @@ pub(super) fn job(job: &JobView) -> String {
     let mut rows = vec![("name", job.name.to_string())];
     rows.extend((!job.description.is_empty()).then(|| ("description", job.description.clone())));
     rows.extend(job.timeout_ms.map(|ms| ("timeout", span(ms))));
+    rows.extend(job.node_by_node.then(|| ("order", "node by node".to_owned())));
+    rows.extend(job.workspace_bytes.map(|bytes| ("workspace", format!("up to {} MiB", bytes >> 20))));
     rows.extend(job.schedules.iter().map(|schedule| ("schedule", schedule.to_string())));
     let mut parts = vec![fields(&rows)];
     if !job.params.is_empty() {

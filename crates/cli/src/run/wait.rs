@@ -66,7 +66,9 @@ pub(crate) async fn until_finished(
 pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) -> Exit {
     let (id, state) = (run.task.id, run.task.state);
     if state == TaskState::Succeeded {
-        output::say(&format!("taskd: run {id} succeeded in {}", output::duration(&run.task)));
+        let note =
+            run.task.note.as_ref().map(|note| format!("; {}", output::clean(note))).unwrap_or_default();
+        output::say(&format!("taskd: run {id} succeeded in {}{note}", output::duration(&run.task)));
         return Exit::Ok;
     }
     let steps = run.steps.iter().filter(|step| !step.failure_allowed);

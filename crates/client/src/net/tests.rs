@@ -114,6 +114,7 @@ async fn beat(client: &proto::leader::LeaderRpcClient, name: &str) -> Result<Nod
         leave_ms: None,
         reports: vec![],
         farewell: None,
+        workspaces: Vec::new(),
     };
     match client.heartbeat(tarpc::context::current(), heartbeat).await {
         Ok(Err(refused)) => Ok(refused.node),

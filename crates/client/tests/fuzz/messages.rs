@@ -149,6 +149,7 @@ fn leader() -> Vec<LeaderRpcRequest> {
         leave_ms: None,
         reports: Vec::new(),
         farewell: Some(vec![ATTEMPT]),
+        workspaces: Vec::new(),
     };
     let outcome = Outcome {
         attempt: ATTEMPT,

@@ -31,7 +31,11 @@ pub(super) fn allow_failure(field: &Field<'_, '_>, problems: &mut Problems<'_>) 
 }
 
 /// Returns the elements of an array, or else the field itself.
-fn one_or_more<'a, 'i>(field: &Field<'a, 'i>, max: usize, problems: &mut Problems<'_>) -> Vec<Field<'a, 'i>> {
+pub(super) fn one_or_more<'a, 'i>(
+    field: &Field<'a, 'i>,
+    max: usize,
+    problems: &mut Problems<'_>,
+) -> Vec<Field<'a, 'i>> {
     let Some(array) = field.value.get_ref().as_array() else { return vec![field.clone()] };
     if array.is_empty() {
         field.refuse(problems, "the array is empty");

@@ -65,11 +65,12 @@ impl Driver {
     pub(crate) fn heartbeat(
         &mut self,
         now: Now,
-        beat: Heartbeat,
+        mut beat: Heartbeat,
         reply: Reply<Result<HeartbeatReply, NotLeading>>,
     ) {
         let (node, incarnation) = (beat.node.clone(), beat.incarnation);
         let parting = beat.farewell.is_some() && self.refusing.is_none();
+        let workspaces = std::mem::take(&mut beat.workspaces);
         let Some(mut answer) = self.core.engine.heartbeat(now, beat) else {
             return drop(reply.send(Err(NotLeading { node: self.parts.node.clone(), leader: None })));
         };
@@ -77,12 +78,17 @@ impl Driver {
             // Parts that need a commit are left out. Without any answer, the node would end all of its tasks.
             answer.end.clear();
             answer.fence_after_ms = self.core.engine.cap_fence(answer.fence_after_ms);
+        } else {
+            answer.workspaces = runs::workspace_states(&self.core.engine, workspaces);
         }
+        let removes_workspace =
+            answer.workspaces.iter().any(|(_, state)| *state == proto::job::WorkspaceState::Obsolete);
         let withdrawing = self.core.engine.is_withdrawing(&node);
         let beat = Release::Heartbeat(reply, answer, node, incarnation);
-        // Orders to end attempts, longer rights to run, and answers to a farewell wait for the commit of their reason.
+        // Orders to end attempts or to remove workspaces, longer rights to run, and answers to a farewell wait for the commit of their reason.
         // So does the renewal of a right that the log may still show as revoked.
         if !withdrawing
+            && !removes_workspace
             && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.engine.is_extended(answer.fence_after_ms))
         {
             self.release(beat);

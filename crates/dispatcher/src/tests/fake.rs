@@ -140,6 +140,7 @@ impl FakeRunner {
             leave_ms: None,
             reports: self.state().left.iter().map(|(attempt, left)| report(*attempt, left)).collect(),
             farewell: None,
+            workspaces: Vec::new(),
         };
         let Ok(reply) = leader.heartbeat(beat).await else { return false };
         let mut state = self.state();

@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::commands::{self, Argument};
 use super::{EXEC, Report, dependencies};
 use crate::params;
-use crate::placeholder::{Placeholder, Source};
+use crate::placeholder::{Placeholder, Source, embedded};
+use crate::selectors::{NODE_PARAM, param_in};
 
 /// Makes each step depend on the success of the steps whose results or exit codes it uses, unless it already depends on them.
 pub(super) fn add_dependencies(job: &mut Job) {
@@ -61,10 +62,16 @@ pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
     let keys = rules.keys.as_deref();
     scope.reject("kind", [&task.kind], report);
     scope.reject("name", &task.name, report);
-    scope.reject("label", task.labels.values(), report);
+    for error in task.labels.values().filter_map(|text| scope.check_label(text).err()) {
+        report.add("label", error);
+    }
     scope.reject("on_failure", &rules.on_failure, report);
-    scope.reject("lock", rules.limits.iter().filter(|limit| limit.max == 1).map(|limit| &limit.key), report);
-    scope.reject("limit", rules.limits.iter().filter(|limit| limit.max != 1).map(|limit| &limit.key), report);
+    for limit in &rules.limits {
+        let mut found = embedded(&limit.key).filter(|(_, found)| scope.defines(found.source));
+        if let Err(error) = found.try_for_each(|(span, _)| check_selector(job, &limit.key[span], false)) {
+            report.add(if limit.max == 1 { "lock" } else { "limit" }, error);
+        }
+    }
     scope.reject("fair", keys.and_then(|keys| keys.fair.as_ref()), report);
     scope.reject("rate_key", keys.and_then(|keys| keys.rate_key.as_ref()), report);
     if let Some(placing) = &rules.placing {
@@ -72,6 +79,29 @@ pub(super) fn check(job: &Job, step: &JobStep, report: &mut Report) {
         for (key, terms) in [("require", &placing.require), ("prefer", &placing.prefer)] {
             scope.reject(key, &terms.iter().map(ToString::to_string).collect::<Vec<_>>(), report);
         }
+    }
+}
+
+/// Validates the placeholders in the key of a lock that a job's runs hold.
+pub(super) fn check_run_lock(job: &Job, key: &str) -> Result<(), String> {
+    embedded(key).try_for_each(|(span, found)| match found.source {
+        Source::Param(name) if param_in(job, &key[span.clone()]).is_none() => Err(params::unknown(job, name)),
+        _ => check_selector(job, &key[span], false),
+    })
+}
+
+/// Validates a placeholder that selects nodes or a lock.
+fn check_selector(job: &Job, text: &str, allows_list: bool) -> Result<(), String> {
+    let param =
+        param_in(job, text).ok_or_else(|| format!("{text} cannot select nodes or locks: use a parameter"))?;
+    let is_constrained = !param.choices.is_empty() || param.pattern.is_some();
+    match param.value_type {
+        ParamType::List if !allows_list => Err(format!("{text} is a list, which cannot be part of a key")),
+        ParamType::List | ParamType::String if !is_constrained => Err(format!(
+            "{text} selects nodes or locks, so parameter {} requires choices or a pattern",
+            param.name
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -144,6 +174,22 @@ impl Scope<'_> {
         self.reject("cwd", &command.cwd, report);
         self.reject("user", &command.user, report);
         self.reject("stdin", &command.stdin, report);
+    }
+
+    fn check_label(&self, text: &str) -> Result<(), String> {
+        match self.find(text) {
+            None => Ok(()),
+            Some(found) if found != text => {
+                Err(format!("{found} is not replaced inside a longer label value"))
+            }
+            Some(_)
+                if self.job.node_by_node
+                    && param_in(self.job, text).is_some_and(|it| it.name == NODE_PARAM) =>
+            {
+                Err("the step runs on the current node anyway: remove this label".to_owned())
+            }
+            Some(found) => check_selector(self.job, found, true),
+        }
     }
 
     fn check_payload(&self, report: &mut Report) {
@@ -244,7 +290,8 @@ impl Scope<'_> {
                 format!("the command can read TASKD_PARAM_{}", name.to_ascii_uppercase())
             }
             Some(Source::Item) if is_command_input => "the command can read TASKD_ITEM".to_owned(),
-            _ => "placeholders fill only whole arguments, strings in a payload, and for_each".to_owned(),
+            _ => "placeholders fill only whole arguments, strings in a payload, for_each, labels and locks"
+                .to_owned(),
         };
         report.add(key, format!("{found} is not replaced in {key}: {hint}"));
     }
@@ -252,21 +299,7 @@ impl Scope<'_> {
     /// Returns the first placeholder within `text` that refers to an existing value. Other braces belong to the text, as in
     /// `awk '{print}'`, and so do `${name}` and `{{name}}`.
     fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
-        let mut open = None;
-        for (at, brace) in text.match_indices(['{', '}']) {
-            if brace == "{" {
-                open = Some(at);
-            } else if let Some(start) = open.take() {
-                let (before, candidate, after) = (&text[..start], &text[start..=at], &text[at + 1..]);
-                let is_literal = before.ends_with('$') || before.ends_with('{') && after.starts_with('}');
-                if !is_literal
-                    && Placeholder::parse(candidate).is_some_and(|found| self.defines(found.source))
-                {
-                    return Some(candidate);
-                }
-            }
-        }
-        None
+        embedded(text).find(|(_, found)| self.defines(found.source)).map(|(span, _)| &text[span])
     }
 
     fn defines(&self, source: Source<'_>) -> bool {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Items, Run, StepId};
 use crate::placeholder::unescape;
-use crate::{Placeholder, Source, json};
+use crate::{Placeholder, Source, json, selectors};
 
 /// The kind of the tasks that run commands.
 const EXEC: &str = "exec";
@@ -73,11 +73,9 @@ impl Run {
             None => step.name.clone(),
         });
         let base = &base[..base.floor_char_boundary(NAME_BYTES_MAX)];
-        task.name = Some(match (&node, index) {
-            (Some(node), _) => format!("{base}@{node}"),
-            (None, Some(index)) => format!("{base}[{index}]"),
-            (None, None) => base.to_owned(),
-        });
+        let place = node.as_ref().or(self.for_node()).map(|node| format!("@{node}"));
+        let item = index.filter(|_| node.is_none()).map(|index| format!("[{index}]"));
+        task.name = Some(format!("{base}{}{}", place.unwrap_or_default(), item.unwrap_or_default()));
         let target = self.steps[id].targets.as_ref().and_then(|it| it.get(&index.unwrap_or(0))?.clone());
         if target.is_some() {
             // The node may have lost a label since the setup ran.
@@ -87,7 +85,13 @@ impl Run {
                 .filter_map(|rules| rules.placing.as_mut())
                 .for_each(|it| it.require.clear());
         }
-        let node = node.or(target);
+        let node = node.or(target).or_else(|| self.node.clone().filter(|_| self.is_bound(id)));
+        selectors::fill(&mut task, &self.job, &self.params, self.for_node(), node.is_some());
+        // A misspelled node then fails the step, which would otherwise wait forever.
+        let node = node.or_else(|| match self.named_nodes(id).filter(|_| !task.rules().worker)?[..] {
+            [name] => name.parse().ok(),
+            _ => None,
+        });
         task.labels.extend(node.iter().map(|node| (NODE_LABEL.to_owned(), node.to_string())));
         task.owner.clone_from(&of.owner);
         if task.priority == 0 {
@@ -101,6 +105,7 @@ impl Run {
         (of.index, of.node, of.round) = (index, node, round);
         (of.undoes, of.has_cleanup) = (step.undoes.clone(), self.steps[id].has_cleanup);
         of.gate = step.gate.clone().map(Box::new);
+        of.for_node = self.for_node().cloned();
         rules.step = Some(Box::new(of));
         task
     }
@@ -149,9 +154,10 @@ impl Run {
                 }
                 *text = match Placeholder::parse(text) {
                     // A parameter was validated when the run was submitted.
-                    Some(Placeholder { source: Source::Param(name), .. }) => {
-                        self.params.get(name).cloned().ok_or_else(|| format!("{text} has no value"))?
-                    }
+                    Some(Placeholder { source: Source::Param(name), .. }) => self
+                        .param_text(name)
+                        .map(str::to_owned)
+                        .ok_or_else(|| format!("{text} has no value"))?,
                     Some(placeholder) => match argument(text, &value(text, placeholder)?)? {
                         filled if has_options && filled.starts_with('-') => {
                             return Err(format!(

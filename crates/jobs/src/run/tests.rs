@@ -161,3 +161,98 @@ fn one_line_of_json_is_an_item_like_each_of_several() {
         assert_eq!(str::from_utf8(&task.payload), Ok(r#"["{\"id\":1.10}",1.10]"#));
     }
 }
+
+#[test]
+fn the_cleanup_of_an_item_receives_the_result_of_that_item() {
+    let setup = JobStep { for_each: Some("[1,2]".to_owned()), ..step("open", &[]) };
+    let mut job = Job {
+        steps: vec![setup, JobStep { undoes: Some("open".to_owned()), ..step("close", &[]) }],
+        ..Job::default()
+    };
+    crate::add_implied_dependencies(&mut job);
+    let mut run = Run::new(job, BTreeMap::new());
+    let states = [TaskState::Succeeded, TaskState::Failed];
+    run.restore(
+        Mode::Normal,
+        (0..)
+            .zip(states)
+            .map(|(index, state)| (0, Some(index), TaskId::from_u128(index.into()), state.into())),
+    );
+    let inputs = |index| Input::to_json(run.inputs(1, Some(index), &|_| Ok(Some("7".to_owned()))).unwrap());
+    assert_eq!([inputs(0), inputs(1)], [r#"{"open":7}"#, r#"{"open":null}"#]);
+}
+
+/// Returns a job whose step selects its nodes and its lock with the parameters `zones` and `db`.
+fn selecting() -> Job {
+    let param = |name: &str, value_type| Param {
+        name: name.to_owned(),
+        value_type,
+        pattern: Some("(?s).*".to_owned()),
+        ..Param::default()
+    };
+    let mut task = TaskSpec::new("noop", br#"["{node}"]"#.to_vec());
+    task.labels.insert("zone".to_owned(), "{zones}".to_owned());
+    task.rules
+        .get_or_insert_default()
+        .limits
+        .push(proto::task::Limit { key: "db-{db}/{node}".to_owned(), max: 1 });
+    let params = vec![param("zones", ParamType::List), param("db", ParamType::String)];
+    Job {
+        steps: vec![JobStep::new("a", task)],
+        params,
+        locks: vec!["all-{db}".to_owned()],
+        node_by_node: true,
+        ..Job::default()
+    }
+}
+
+#[test]
+fn parameters_select_nodes_and_locks_and_are_not_expanded_again() {
+    let job = selecting();
+    assert_eq!(crate::check(&job), []);
+    let resolve = |zones: &str, db: &str| {
+        crate::params::resolve(
+            &job,
+            &[("zones", zones), ("db", db)].map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        )
+    };
+    for (zones, db, error) in [("", "x", "empty"), ("a|b", "x", "\"|\""), ("a", "\u{1}job j", "invalid lock")]
+    {
+        assert!(resolve(zones, db).unwrap_err().contains(error), "{zones:?} {db:?}");
+    }
+    let params = resolve("a,b", "{node}").unwrap();
+    assert_eq!(crate::run_locks(&job, &params), ["all-{node}"]);
+    let run = Run::new(job.clone(), params).on_node("n1".parse().ok());
+    let (task, problem) = run.task(0, None, (TaskId::from_u128(0), &TaskSpec::new("job", Vec::new())), 0);
+    assert_eq!((task.name.as_deref(), &task.payload[..], problem), (Some("a@n1"), &br#"["n1"]"#[..], None));
+    assert_eq!(json!(task.labels), json!({"node": "n1"}));
+    assert_eq!(json!(task.rules().placing.as_ref().unwrap().require), json!(["zone=a|b"]));
+    assert_eq!(task.rules().limits[0].key, "db-{node}/n1");
+}
+
+#[test]
+fn keys_that_cannot_place_a_run_are_rejected() {
+    type Change = fn(&mut Job);
+    let rows: [(Change, &str); 8] = [
+        (|job| job.params[1].pattern = None, "requires choices or a pattern"),
+        (|job| job.locks = vec!["{zones}".to_owned()], "is a list"),
+        (|job| job.locks = vec!["{bd}".to_owned()], "unknown parameter"),
+        (|job| job.params[0].name = "node".to_owned(), "rename the parameter"),
+        (|job| job.workspace_bytes = Some(1 << 30), "requires a command"),
+        (|job| job.node_by_node = false, "unknown parameter \"node\""),
+        (|job| _ = job.steps[0].task.labels.insert("zone".to_owned(), "eu-{db}".to_owned()), "longer label"),
+        (
+            |job| {
+                job.steps[0].task.rules.get_or_insert_default().fan_out.get_or_insert_default().all_nodes =
+                    true
+            },
+            "remove all_nodes",
+        ),
+    ];
+    for (change, expected) in rows {
+        let mut job = selecting();
+        change(&mut job);
+        let problems = crate::check(&job);
+        assert!(problems.iter().any(|it| it.message.contains(expected)), "{expected}: {problems:?}");
+    }
+}

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::{Items, Phase, Run, Step, StepId};
 use crate::json::{self, object};
-use crate::{Placeholder, Source, params};
+use crate::{Placeholder, Source, params, selectors};
 
 /// Returns the result of a successful task, or the reason why it is not available.
 pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, String>;
@@ -101,9 +101,17 @@ impl Run {
 
     /// Returns the typed value of a parameter as JSON.
     pub(super) fn param(&self, text: &str, placeholder: Placeholder<'_>) -> Result<String, String> {
-        let param = self.job.params.iter().find(|param| placeholder.source == Source::Param(&param.name));
-        let value = param.and_then(|param| Some(params::typed(param, self.params.get(&param.name)?)));
-        value.map(|it| it.to_string()).ok_or_else(|| format!("{text} has no value"))
+        let missing = || format!("{text} has no value");
+        let Source::Param(name) = placeholder.source else { return Err(missing()) };
+        let value = self.param_text(name).ok_or_else(missing)?;
+        let param = self.job.params.iter().find(|param| param.name == name);
+        Ok(param.map_or_else(|| json::string(value), |param| params::typed(param, value).to_string()))
+    }
+
+    /// Returns the value of a parameter, or the current node for `{node}`.
+    pub(super) fn param_text(&self, name: &str) -> Option<&str> {
+        let node = self.for_node().filter(|_| name == selectors::NODE_PARAM);
+        node.map(NodeId::as_str).or(self.params.get(name).map(String::as_str))
     }
 
     /// Returns an item as a command receives it: a string as it is, and anything else as JSON.
@@ -149,11 +157,15 @@ impl Run {
     /// Returns the outcomes of a step's dependencies, in the order of `after`.
     ///
     /// The tasks of a fan-out receive neither their own list nor the results of other fan-outs, because the total size would grow
-    /// with the square of the number of items. A cleanup receives only its setup's outcome, and never fails for lack of it.
+    /// with the square of the number of items. A cleanup receives only the outcome of its setup for the item or node `index`, and
+    /// never fails for lack of it.
     ///
     /// # Errors
     /// A result is not available, or the results are too large.
-    pub fn inputs(&self, id: StepId, results: Results<'_>) -> Result<Vec<Input>, String> {
+    pub fn inputs(&self, id: StepId, index: Option<u32>, results: Results<'_>) -> Result<Vec<Input>, String> {
+        if let Some(setup) = self.steps[id].setup {
+            return Ok(vec![self.setup_input(setup, index.unwrap_or(0), results)]);
+        }
         let fans_out = |id: StepId| {
             let step = &self.job.steps[id];
             step.for_each.is_some() || step.task.rules().fan_out.is_some_and(|it| it.all_nodes)
@@ -162,18 +174,12 @@ impl Run {
             self.job.steps[id].for_each.as_deref().and_then(|json| json.strip_prefix('"')?.strip_suffix('"'));
         let list = for_each.and_then(Placeholder::parse).map(|placeholder| placeholder.source);
         let (mut inputs, mut bytes) = (Vec::new(), 0);
-        let setup = self.steps[id].setup;
-        for (other, _) in self.steps[id].after.iter().filter(|(other, _)| setup.is_none_or(|it| it == *other))
-        {
+        for (other, _) in &self.steps[id].after {
             let (name, step) = (&self.job.steps[*other].name, &self.steps[*other]);
             if fans_out(id) && fans_out(*other) || list == Some(Source::Step(name)) {
                 continue;
             }
-            let result = match self.result(*other, results) {
-                Ok(result) if setup.is_none() || result.len() <= INPUTS_BYTES_MAX => result,
-                Err(error) if setup.is_none() => return Err(error),
-                _ => "null".to_owned(),
-            };
+            let result = self.result(*other, results)?;
             bytes += result.len();
             if bytes > INPUTS_BYTES_MAX {
                 return Err(too_large());
@@ -187,6 +193,19 @@ impl Run {
             inputs.push(Input { step: name.clone(), task, state, result });
         }
         Ok(inputs)
+    }
+
+    /// Returns the outcome of one task of a setup.
+    fn setup_input(&self, setup: StepId, index: u32, results: Results<'_>) -> Input {
+        let (task, end) = self.steps[setup].tasks.get(&index).copied().unzip();
+        let has_succeeded = end == Some(Some(TaskState::Succeeded));
+        let result = task.filter(|_| has_succeeded).and_then(|task| results(task).ok()?);
+        Input {
+            step: self.job.steps[setup].name.clone(),
+            task,
+            state: if has_succeeded { TaskState::Succeeded } else { TaskState::Failed },
+            result: result.map_or_else(|| "null".to_owned(), as_json),
+        }
     }
 
     /// Returns the result of a successful run as JSON: an object with the results of the steps that no successful step depends on.

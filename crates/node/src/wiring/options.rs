@@ -96,6 +96,7 @@ impl Resources {
             slots: self.config.node.slots(),
             labels: node_config::all_labels(&self.config.node),
             output_bytes_max: tasks.output_bytes_max,
+            workspace_retention_bytes: tasks.workspace_retention_bytes,
             retention: runner::Retention {
                 attempts_max: tasks.output_retention_count,
                 bytes_max: tasks.output_retention_bytes,

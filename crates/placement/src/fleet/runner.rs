@@ -101,11 +101,16 @@ impl Runner {
     /// being stopped, drained or quarantined.
     #[inline]
     pub fn ready(&self, now: Instant, fresh: Duration) -> bool {
+        !self.drained && self.is_responsive(now, fresh)
+    }
+
+    /// Like [`ready`](Self::ready), but ignores an operator's drain.
+    #[inline]
+    pub fn is_responsive(&self, now: Instant, fresh: Duration) -> bool {
         if let Some(seat) = self.seat {
-            return seat != Seat::Absent && !self.drained;
+            return seat != Seat::Absent;
         }
         !self.capacity.draining
-            && !self.drained
             && !self.quarantine.is_active()
             && self.incarnation.is_some()
             && self.member == self.incarnation

@@ -74,7 +74,12 @@ pub(super) fn submission(tasks: &[Submission]) -> Description {
 
 pub(super) fn resume(id: &str, options: &crate::job::Resume) -> Description {
     let from = options.from.iter().take(TASKS_MAX).map(|step| format!("--from {step:.63}"));
-    let flags = from.chain(options.current_definition.then(|| "--current-definition".to_owned()));
+    let flags = [
+        (options.current_definition, "--current-definition"),
+        (options.start_over, "--start-over"),
+        (options.skip_cleanup, "--skip-cleanup"),
+    ];
+    let flags = from.chain(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()));
     on([id]).detail(flags.reduce(|all, flag| format!("{all} {flag}")))
 }
 

@@ -12,6 +12,10 @@ pub struct Resume {
     pub from: Vec<String>,
     /// Whether the run continues with the job's current definition instead of its own.
     pub current_definition: bool,
+    /// Whether to repeat all steps, on newly selected nodes and with a new workspace.
+    pub start_over: bool,
+    /// Whether the pending cleanups count as done without running.
+    pub skip_cleanup: bool,
     /// Whether to return the plan without resuming the run.
     pub dry_run: bool,
 }
@@ -22,7 +26,8 @@ pub struct Resume {
 pub struct ResumePlan {
     /// The ID of the run.
     pub run: TaskId,
-    /// The cleanups that have failed or were skipped. They must succeed before any other step starts.
+    /// The cleanups that have failed or were skipped. They must succeed before any other step starts. Empty with
+    /// the option `skip_cleanup`.
     pub cleanups: Vec<String>,
     /// The steps, in the order of the definition with which the run continues.
     pub steps: Vec<PlannedStep>,

@@ -14,7 +14,7 @@ impl Driver {
     /// Starts to supervise adopted attempts. Must be called before the first heartbeat, because every heartbeat must list them.
     pub(super) fn adopt(&mut self, adopted: Vec<Adopted>) {
         for living in adopted {
-            let (attempt, until) = (living.attempt, living.until);
+            let (attempt, until, workspace) = (living.attempt, living.until, living.workspace.clone());
             let stop_grace = self.options.stop_grace(living.stop_grace_ms);
             let tolerance = Duration::from_millis(living.tolerance_ms.unwrap_or(0));
             let deadline = self.new_deadline(until, tolerance);
@@ -37,6 +37,7 @@ impl Driver {
                 may_be_hook: true,
                 reports,
                 sent_reports: None,
+                workspace,
             };
             self.live.insert(attempt, live);
             // The leader adds the tolerance to the reported deadline.

@@ -166,6 +166,8 @@ impl Driver {
         }
         let (end, end_seen) = watch::channel(None);
         let control = Control { permit: deadline.subscribe(), end: end_seen, clock };
+        let workspace =
+            context.as_ref().and_then(|it| it.workspace.as_ref()).map(|it| self.shims.workspaces.dir(it));
         let in_process = matches!(execution, Execution::InProcess(_));
         match execution {
             Execution::InProcess(work) => {
@@ -216,6 +218,7 @@ impl Driver {
                 may_be_hook,
                 reports,
                 sent_reports: None,
+                workspace,
             },
         );
         StartReply::Accepted

@@ -94,6 +94,7 @@ impl Driver {
             leave_ms,
             reports: self.new_reports(),
             farewell,
+            workspaces: self.list_workspaces(),
         };
         let (leader, clock) = (Arc::clone(&self.options.leader), Arc::clone(&self.options.clock));
         let deadline = (self.options.heartbeat * 2).max(Duration::from_millis(500));
@@ -195,6 +196,7 @@ impl Driver {
                 self.stop_unwanted(attempt, before.is_some(), now);
             }
             self.forget(reply.forgotten);
+            self.shims.workspaces.set_states(reply.workspaces);
         }
         if extends {
             self.leader_responded(sent);

@@ -92,6 +92,7 @@ pub(super) fn run(
         Err(NotStarted::Failed(fault)) => fault.into(),
     };
     let Observed { leftovers, mut usage, checkpoint, stdout, pool } = observed;
+    let end = settle_workspace(&start.task, end, started_ms);
     let (End { end, began, node_failed }, result) = collect_result(&start.task, end, &stdout);
     if let Some(usage) = &mut usage {
         usage.output_bytes = capture.total();
@@ -135,6 +136,21 @@ fn read_order(dir: &Path, state: &ShimState) -> io::Result<Option<StartFile>> {
             store::write_new(&dir.join(store::SHIM_STATE), state).map(|()| None)
         }
         read => read.map(Some),
+    }
+}
+
+/// Makes the workspace of a task that has exited durable. Returns another end if that fails, or if a successful task has made the
+/// workspace too large.
+fn settle_workspace(task: &Task, end: End, started_ms: u64) -> End {
+    let workspace = task.context.as_ref().and_then(|context| context.workspace.as_ref());
+    let Some(workspace) = workspace.filter(|_| matches!(end.end, AttemptEnd::Exited { .. })) else {
+        return end;
+    };
+    match workspace.sync(started_ms).map(|bytes| workspace.excess(bytes)) {
+        _ if !end.end.is_success() => end,
+        Ok(None) => end,
+        Ok(Some(message)) => AttemptEnd::Refused { message }.into(),
+        Err(error) => End { began: true, ..Fault::own("write the workspace to disk", &error).into() },
     }
 }
 

@@ -60,7 +60,8 @@ pub(crate) struct Stage {
     /// Supplementary groups that replace the daemon's if `identity` is set. Shims of older releases set none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) supplementary_groups: Vec<u32>,
-    /// True if the daemon's user enters the working directory, because an operator has chosen the task's user.
+    /// True if the daemon's user enters the working directory, because an operator has chosen the task's user or because it is the
+    /// run's workspace.
     pub(crate) trusts_cwd: bool,
     pub(crate) umask: Option<u32>,
     pub(crate) resources: ResourceLimits,
@@ -235,8 +236,7 @@ impl Launch<'_> {
         let asked = &stage.resources;
         // Read while the process still has the daemon's access rights.
         let secrets = stage.secrets.read()?;
-        // The task's user may not be able to reach this directory by its path.
-        let context_dir = task.context.as_ref().and_then(|context| File::open(&context.dir).ok());
+        let context = task.context.as_ref().map(|context| (context, context.open()));
         reset::priority(self.is_oom_protected);
         reset::enable_huge_pages();
         if let Some(group) = &stage.group {
@@ -281,7 +281,7 @@ impl Launch<'_> {
         let error = match &self.program {
             Some(program) => program.execute(),
             None => {
-                let files = task.context.as_ref().map(|context| context.variables(context_dir.as_ref()));
+                let files = context.as_ref().map(|(context, opened)| context.variables(opened));
                 let files = files.iter().flatten().map(|(name, path)| (OsStr::new(name), path.as_os_str()));
                 let secrets = secrets.iter().map(|(name, value)| (OsStr::new(name), value.as_os_str()));
                 program(task, &files.chain(secrets).collect::<Vec<_>>())?.execute()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clock::BootClock;
 use futures::future::BoxFuture;
+use proto::job::{WorkspaceId, WorkspaceState};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
 use proto::runner::{Outcome, OutputChunk, Presence, Refusal, RunnerRpc, Start, StartBatch, StartReply};
 use proto::task::{AttemptEnd, ExecPayload, TaskSpec};
@@ -42,6 +43,8 @@ pub(crate) struct Leader {
     pub(crate) end: Vec<AttemptId>,
     /// The purged attempts that the next heartbeat response lists.
     pub(crate) forgotten: Vec<AttemptId>,
+    /// The states of workspaces that each heartbeat response lists.
+    pub(crate) workspaces: Vec<(WorkspaceId, WorkspaceState)>,
     pub(crate) outcomes: Vec<Outcome>,
     pub(crate) beats: Vec<Heartbeat>,
     pub(crate) reports: usize,
@@ -59,6 +62,7 @@ impl Link {
             fence_after: Duration::from_secs(30),
             end: vec![],
             forgotten: vec![],
+            workspaces: vec![],
             outcomes: vec![],
             beats: vec![],
             reports: 0,
@@ -92,6 +96,7 @@ impl LeaderLink for Link {
                 end: leader.end.clone(),
                 forgotten: std::mem::take(&mut leader.forgotten),
                 tolerance_ms: None,
+                workspaces: leader.workspaces.clone(),
             })
         });
         Box::pin(std::future::ready(reply.ok_or(LinkError::NoLeader)))

@@ -26,6 +26,7 @@ async fn start_capturing(node: &Node, n: u128, script: &str, capture: Option<Cap
         wants_result: true,
         capture,
         wants_tail: true,
+        workspace: None,
     };
     let start =
         Start { attempt: attempt(n), spec: sh(script), checkpoint: None, context: Some(context.into()) };

@@ -21,3 +21,4 @@ mod scripts;
 mod sweep;
 mod tokens;
 mod typestate;
+mod workspaces;

@@ -62,6 +62,7 @@ impl Engine {
             end,
             forgotten: self.fleet.take_purged(&node, now.at),
             tolerance_ms: self.db.tolerance_ms_max(),
+            workspaces: Vec::new(),
         })
     }
 

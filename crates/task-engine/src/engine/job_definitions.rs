@@ -59,7 +59,7 @@ impl Engine {
         let job = self.job(name)?;
         let params = job::params(&spec.payload).and_then(|given| jobs::params::resolve(job, &given));
         let params = params.map_err(|message| invalid(format!("job {name}: {message}")))?;
-        jobs::check_locks(job, &spec.rules().limits).map_err(invalid)?;
+        jobs::check_locks(job, &params, &spec.rules().limits).map_err(invalid)?;
         Ok(Some((job, params)))
     }
 
@@ -73,7 +73,11 @@ impl Engine {
         let resolved = task.map(|task| self.resolve_job(&task.spec)).transpose();
         let resolved = resolved.map_err(|error| error.message)?;
         if let Some((job, params)) = resolved.flatten() {
+            let locks = jobs::run_locks(job, &params);
             let definition = Definition { job: job.clone(), params };
+            if !locks.is_empty() {
+                self.db.change(id, |task| task.run.get_or_insert_default().locks = locks);
+            }
             self.db.put_entry(Owner::Task(id), &name, &definition);
             self.db.charge(id);
         }

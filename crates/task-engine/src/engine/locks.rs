@@ -84,7 +84,7 @@ impl Engine {
     }
 
     /// Returns the locks and limits of a whole run. Those of a task on all nodes apply to each node instead.
-    fn run_limits(&self, task: &Task) -> Vec<Limit> {
+    pub(super) fn run_limits(&self, task: &Task) -> Vec<Limit> {
         let Some(name) = &task.spec.rules().job else { return Vec::new() };
         // The limit protects a resource, so the current definition applies. The run's own applies once the job has been removed.
         let max = match self.jobs.get(name) {
@@ -92,7 +92,8 @@ impl Engine {
             None => self.definition(task.id()).and_then(|own| own.job.concurrency),
         };
         let limit = Limit { key: concurrency_key(name), max: max.unwrap_or(u32::MAX) };
-        task.spec.rules().limits.iter().cloned().chain([limit]).collect()
+        let locks = task.run.iter().flat_map(|run| &run.locks).map(|key| Limit { key: key.clone(), max: 1 });
+        task.spec.rules().limits.iter().cloned().chain(locks).chain([limit]).collect()
     }
 
     /// Returns the keys of all locks that a run holds while it is active.

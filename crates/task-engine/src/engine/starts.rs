@@ -41,9 +41,9 @@ impl Engine {
     /// Returns the next attempt that can be sent to a node, and marks it as in flight. Requeues the tasks of obsolete attempts.
     pub fn next_start(&mut self, now: Now, node: &NodeId) -> Option<AttemptId> {
         let runner = self.fleet.get(node)?;
-        let (ready, incarnation, drained) =
-            (runner.ready(now.at, self.fleet.fresh), runner.incarnation, runner.drained());
-        if ready && self.fleet.is_calling(node) {
+        let (is_responsive, incarnation, drained) =
+            (runner.is_responsive(now.at, self.fleet.fresh), runner.incarnation, runner.drained());
+        if is_responsive && self.fleet.is_calling(node) {
             return None;
         }
         loop {
@@ -53,9 +53,10 @@ impl Engine {
             };
             let is_current =
                 |task: &Task| task.state() == TaskState::Running && task.attempt_count == attempt.number;
+            let drained = drained && !self.db.get(attempt.task).is_some_and(Task::ignores_drain);
             let why = if open.ending || !self.db.get(attempt.task).is_some_and(is_current) {
                 "the attempt was no longer needed"
-            } else if ready && Some(open.incarnation) == incarnation {
+            } else if is_responsive && !drained && Some(open.incarnation) == incarnation {
                 self.attempts.set_sent(attempt, Sent::InFlight);
                 return Some(attempt);
             } else if drained {

@@ -98,24 +98,44 @@ impl Engine {
             .node
             .as_ref()
             .filter(|_| matches!(task.state(), TaskState::Queued | TaskState::Retrying))?;
+        let (problem, since_ms) =
+            self.node_problem(now, node, &[Need::of(&task.spec)], task.ignores_drain())?;
+        Some((format!("node {node} {problem}"), since_ms))
+    }
+
+    /// Returns the reason why a node cannot run tasks with these needs, such as "is absent", and the time since which that is
+    /// known to be so.
+    pub fn node_problem(
+        &self,
+        now: Now,
+        node: &NodeId,
+        needs: &[Need],
+        ignores_drain: bool,
+    ) -> Option<(&'static str, Option<u64>)> {
         let runner = self.fleet.get(node);
+        let state = match self.node_state(now, node, runner) {
+            NodeState::Draining | NodeState::Drained if ignores_drain => {
+                let is_responsive = runner.is_some_and(|it| it.is_responsive(now.at, self.fleet.fresh));
+                if is_responsive { NodeState::Ready } else { NodeState::Silent }
+            }
+            state => state,
+        };
         let absent_ms =
             || self.settings.absent.borrow().iter().find(|it| it.node == *node).map(|it| it.since_ms);
-        let (problem, since_ms) = match self.node_state(now, node, runner) {
+        Some(match state {
             NodeState::Gone => ("is absent", absent_ms()),
             NodeState::Draining | NodeState::Drained => {
                 ("is drained", self.db.settings().drain(node).map(|it| it.said.at_ms))
             }
             NodeState::Silent => ("is not responding", None),
             NodeState::Stopping => ("is shutting down or has a fault", None),
-            NodeState::Ready if runner.is_some_and(|runner| runner.suits(&Need::of(&task.spec))) => {
+            NodeState::Ready if runner.is_some_and(|runner| needs.iter().all(|need| runner.suits(need))) => {
                 return None;
             }
             NodeState::Ready => {
                 ("lacks a label, user, secret, capability or slot that the task requires", None)
             }
-        };
-        Some((format!("node {node} {problem}"), since_ms))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The parts of a task's record that concern runs and their steps.
 
+use proto::NodeId;
 use proto::gate::Gate;
 use proto::job::StepOf;
 use proto::task::TaskState;
@@ -37,12 +38,33 @@ pub struct RunRecord {
     /// The number of times that the run's definition has been replaced.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub definition: u32,
+    /// The keys of the locks that the run holds because of its definition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<String>,
+    /// The node that has the run's workspace, or for which a run that proceeds node by node creates its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The key of the workspace on `node`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<u64>,
+    /// True once the current round has selected its node and checked the availability of nodes, if the job requires that.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub is_placed: bool,
+    /// The round in which the run last started over. Nothing from an earlier round counts.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub start_round: u32,
+    /// True if the run starts over in the next round that is not only for cleanups.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub starts_over: bool,
+    /// True if an operator has declared that the pending cleanups need not run.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub waives_cleanup: bool,
 }
 
 impl RunRecord {
     /// Returns the earliest round whose successful tasks of this step still count.
     pub fn valid_from(&self, step: usize) -> u32 {
-        self.valid_from.get(step).copied().unwrap_or(0)
+        self.valid_from.get(step).copied().unwrap_or(0).max(self.start_round)
     }
 }
 
@@ -74,6 +96,12 @@ impl Task {
             }
             _ => None,
         }
+    }
+
+    /// Returns true if a drain does not apply to the task, because it completes work that has begun on its node: a cleanup, or a
+    /// step of a run that proceeds node by node.
+    pub fn ignores_drain(&self) -> bool {
+        self.step_of().is_some_and(|of| of.node.is_some() && (of.undoes.is_some() || of.for_node.is_some()))
     }
 
     /// Returns the first final state that the task has reached, or else its current state. A run acts on that outcome, even if a

@@ -252,6 +252,12 @@ struct ResumeOptions {
     /// Continue with the job's current definition instead of the run's own.
     #[serde(default)]
     current_definition: bool,
+    /// Repeat all steps, on newly selected nodes and with an empty workspace.
+    #[serde(default)]
+    start_over: bool,
+    /// Treat the pending cleanups as done.
+    #[serde(default)]
+    skip_cleanup: bool,
     /// Return the plan without resuming the run.
     #[serde(default)]
     dry_run: bool,
@@ -271,8 +277,8 @@ async fn resume(
     Named(id): Named<String>,
     Body(options): Body<ResumeOptions>,
 ) -> Answer<Shown> {
-    let ResumeOptions { from, current_definition, dry_run } = options;
-    let options = Resume { from, current_definition, dry_run };
+    let ResumeOptions { from, current_definition, start_over, skip_cleanup, dry_run } = options;
+    let options = Resume { from, current_definition, start_over, skip_cleanup, dry_run };
     Ok(Shown::new(&visitor.ask(WRITE_WITHIN, rpc!(resume_run(id, options))).await?))
 }
 

@@ -69,6 +69,7 @@ impl Lone {
             leave_ms: None,
             reports: vec![],
             farewell: None,
+            workspaces: Vec::new(),
         };
         let reply = self.core.engine.heartbeat(NOW, beat).expect("answered");
         self.core.engine.acknowledged(NOW, &self.node, self.incarnation);

@@ -100,6 +100,7 @@ impl Cluster {
                 leave_ms: None,
                 reports: vec![],
                 farewell: None,
+                workspaces: Vec::new(),
             };
             node.grant = self.core.engine.heartbeat(now, beat).map(|reply| reply.grant);
             self.core.engine.acknowledged(now, &node.id, LIFE);

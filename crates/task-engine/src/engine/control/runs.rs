@@ -1,10 +1,10 @@
 //! Operations on runs: tasks that a controller starts and finishes, and that have no attempts.
 
 use clock::Instant;
-use placement::Now;
+use placement::{Need, Now};
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
-use task_store::Transition;
+use task_store::{TaskEvent, Transition};
 
 use super::Control;
 use crate::effect::Timer;
@@ -37,6 +37,11 @@ impl Control<'_> {
             });
             return false;
         }
+        if self.db.get(id).is_some_and(|task| self.exhausted(&self.run_limits(task)).is_some()) {
+            // The run has only now received its definition, and with it further locks.
+            self.0.db.publish(TaskEvent::RunReady(id));
+            return false;
+        }
         self.0.db.change(id, |task| {
             task.transition(Transition::Start);
             task.not_before_ms = None;
@@ -58,6 +63,25 @@ impl Control<'_> {
             self.0.cancel_steps(now, id);
         }
         RunClaim { id, keys, deadline }
+    }
+
+    /// Assigns a waiting step that [ignores drains](task_store::Task::ignores_drain) to its drained node, if that has room. The
+    /// queue offers no task to such a node.
+    pub fn assign_despite_drain(&mut self, now: Now, id: TaskId) {
+        let Some(task) = self.db.get(id).filter(|task| task.ignores_drain()) else { return };
+        let Some(node) = task.step_of().and_then(|of| of.node.clone()) else { return };
+        let Some(runner) = self.fleet.get(&node).filter(|runner| runner.drained()) else { return };
+        let (need, place) = (Need::of(&task.spec), self.place(task));
+        let may_start = runner.is_responsive(now.at, self.fleet.fresh)
+            && runner.hold_until.is_none()
+            && runner.suits(&need)
+            && runner.free() >= need.slots
+            && self.db.settings().paused().is_none()
+            && self.kind_exhausted(&need.kind).is_none()
+            && self.exhausted(&task.spec.rules().limits).is_none();
+        if may_start && self.0.hold_for_space(id).is_none() && self.0.queue.remove(place).is_some() {
+            self.0.assign(now, id, node);
+        }
     }
 
     /// Finishes a run that has no unfinished steps.

@@ -10,6 +10,7 @@ use super::runs::{apply, states, succeeds};
 use crate::support::{Cluster, SOON, lines};
 
 const COLD_BACKUP: &str = include_str!("../../../../../examples/pipelines/cold-backup.toml");
+const ROLLING_RESTART: &str = include_str!("../../../../../examples/pipelines/rolling-restart.toml");
 const BRANCH: &str = include_str!("../../../../../examples/pipelines/branch.toml");
 
 /// A replacement for `systemctl` that records its calls, and that does not return from `stop` while the file `hang` exists.
@@ -94,4 +95,46 @@ async fn a_file_is_published_only_if_it_has_changed() {
         assert!(result.contains("checksum") && result.contains("target"), "{result}");
     }
     assert_eq!(["target", "target.old"].map(|name| fs::read_to_string(dir.join(name)).unwrap()), ["2", "0"]);
+}
+
+/// A replacement for `systemctl` and `balancer` that records its calls, and fails the check on a node that has a file `broken-NODE`.
+const RECORDER: &str = r#"#!/bin/sh
+cd "${0%/*}"; echo "$1 $2 $TASKD_NODE" >>calls
+[ "$1" != is-active ] || [ ! -e "broken-$TASKD_NODE" ]
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_restart_checks_its_nodes_first_and_resumes_at_the_failed_one() {
+    let cluster = Cluster::start(3).await;
+    let (dir, recorder) = (cluster.dir.path(), cluster.dir.path().join("recorder"));
+    fs::write(&recorder, RECORDER).unwrap();
+    fs::set_permissions(&recorder, fs::Permissions::from_mode(0o755)).unwrap();
+    let program = format!("{recorder:?}");
+    apply(&cluster, &ROLLING_RESTART.replace("\"systemctl\"", &program).replace("\"balancer\"", &program))
+        .await;
+
+    succeeds(&cluster, &["node", "drain", "n2"]).await;
+    let ran = cluster.cli(&["job", "run", "rolling-restart", "--param", "hosts=n3,n1,n2", "--wait"]).await;
+    let id = ran.stdout.trim();
+    ran.refused(125, &["the run requires all of its nodes, but n2 is drained"]);
+    assert!(!dir.join("calls").exists());
+
+    succeeds(&cluster, &["node", "undrain", "n2"]).await;
+    fs::write(dir.join("broken-n1"), "").unwrap();
+    succeeds(&cluster, &["task", "retry", id]).await;
+    let status = cluster.cli(&["job", "status", id, "--wait"]).await;
+    status.refused(1, &["step check failed on n1", "1 of 3 nodes succeeded"]);
+    assert_eq!(
+        ["n3", "n1", "n2"].map(|node| row(&status.stdout, &format!("check@{node}"))[1]),
+        ["succeeded", "failed", "skipped"]
+    );
+
+    fs::remove_file(dir.join("broken-n1")).unwrap();
+    succeeds(&cluster, &["task", "retry", id]).await;
+    succeeds(&cluster, &["job", "status", id, "--wait"]).await;
+    let turn = |node| {
+        [format!("disable {node}"), "restart shop".into(), "is-active shop".into(), format!("enable {node}")]
+            .map(|call| format!("{call} {node}"))
+    };
+    assert_eq!(lines(&dir.join("calls")), ["n3", "n1", "n1", "n2"].map(turn).concat());
 }

@@ -10,6 +10,7 @@ mod gates;
 mod notifications;
 mod runs;
 mod teams;
+mod workspaces;
 
 /// Returns the words of the table row whose first cell is `name`.
 fn row<'a>(table: &'a str, name: &str) -> Vec<&'a str> {

@@ -68,6 +68,8 @@ struct Journal {
     in_effect: BTreeSet<Effect>,
     /// The items of setups for which a cleanup has started, and which have not been set up again.
     undone: BTreeSet<(String, Option<u32>)>,
+    /// The node of the latest task that was bound to the run's node, since the run last started over.
+    node: Option<NodeId>,
 }
 
 impl Journal {
@@ -89,7 +91,7 @@ impl Journal {
         let task = leader.task(attempt.task);
         let (of, node) = (task.step_of().unwrap(), task.attempt(attempt.number).unwrap().node.clone());
         // The position of a node can differ between rounds.
-        let item = if task.spec.name.as_ref().unwrap().contains('@') {
+        let item = if task.spec.name.as_ref().unwrap().contains('@') && of.for_node.is_none() {
             node.as_str()[1..].parse().ok()
         } else {
             of.index
@@ -99,6 +101,17 @@ impl Journal {
 
     fn start(&mut self, leader: &Leader, attempt: AttemptId) {
         let (effect @ (step, item, _), is_cleanup) = &Self::effect(leader, attempt);
+        let task = leader.task(attempt.task);
+        let is_by_node = task.step_of().unwrap().for_node.is_some();
+        if !is_cleanup && (is_by_node || leader.cluster.core.start_context(task).unwrap().workspace.is_some())
+        {
+            let previous = self.node.replace(effect.2.clone()).filter(|node| *node != effect.2);
+            let is_idle = self.in_effect.is_empty() && self.attempts.values().all(|(_, code)| code.is_some());
+            assert!(
+                previous.is_none_or(|node| is_by_node && is_idle && node < effect.2),
+                "{step} changes the node"
+            );
+        }
         if *is_cleanup {
             let mut running = self.attempts.values().filter(|(_, code)| code.is_none());
             assert_eq!(
@@ -178,8 +191,10 @@ fn commit(leader: &mut Leader, rng: &mut StdRng) {
 /// Returns false if the seed yields an invalid job.
 fn simulate(seed: u64) -> bool {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let steps = random_steps(rng);
-    let mut job = Job { steps: steps.clone(), ..Job::default() };
+    let mut steps = random_steps(rng);
+    let (node_by_node, workspace_bytes) = (seed % 4 == 3, (seed % 4 == 2).then_some(1 << 20));
+    steps.iter_mut().filter(|_| node_by_node).for_each(|step| step.task.rules = None);
+    let mut job = Job { steps: steps.clone(), node_by_node, workspace_bytes, ..Job::default() };
     jobs::add_implied_dependencies(&mut job);
     if !jobs::check(&job).is_empty() {
         return false;
@@ -212,7 +227,9 @@ fn simulate(seed: u64) -> bool {
         job.steps.rotate_left(1);
         leader.configure(notifying(workload(job.clone())));
         let from = steps.iter().filter(|_| rng.random_bool(0.05)).map(|it| it.name.clone()).collect();
-        let options = Resume { from, current_definition: rng.random_bool(0.3), dry_run: false };
+        let (current_definition, start_over) = (rng.random_bool(0.3), rng.random_bool(0.15));
+        let options = Resume { from, current_definition, start_over, ..Resume::default() };
+        journal.node.take_if(|_| start_over);
         while leader.task(run).state().is_final() {
             let now = leader.cluster.now();
             leader.core().resume_run(now, &run.to_string(), &options).unwrap();
@@ -235,11 +252,11 @@ fn simulate_all(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn every_started_setup_is_undone_or_reported_and_no_step_runs_after_its_cleanup() {
-    simulate_all(0..40);
+    simulate_all(0..60);
 }
 
 #[test]
 #[ignore = "long: simulates a thousand runs"]
 fn cleanups_are_safe_for_many_seeds() {
-    simulate_all(40..1_000);
+    simulate_all(60..1_000);
 }

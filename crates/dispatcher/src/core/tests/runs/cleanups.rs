@@ -4,14 +4,14 @@ use proto::TaskId;
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::config::Workload;
-use proto::job::{Job, JobStep};
+use proto::job::{Job, JobStep, Resume};
 use proto::operate::Quota;
 use proto::task::Condition::Success;
 use proto::task::{AttemptEnd, TaskState};
 use task_engine::Unmet;
 
 use super::fixture::{Leader, call, cleanup, command, step, valid_job, workload};
-use super::nodes::{on_all_nodes, set_absent};
+use super::nodes::{forget, on_all_nodes, set_absent};
 use super::notices::{deliver, notifying};
 use crate::core::Bulk;
 
@@ -268,4 +268,40 @@ fn a_cleanup_on_a_worker_has_no_node_and_fails_if_no_worker_comes() {
     assert!(
         leader.note(run).starts_with("step stop was not undone, because cleanup start failed: queue timeout")
     );
+}
+
+#[test]
+fn a_cleanup_runs_on_its_drained_node_even_after_the_deadline() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    let node = leader.node_of("stop");
+    leader.exit("stop", 0, None);
+    leader.set_drained(&node, true);
+    leader.exit("copy", 0, None);
+    leader.pass(1_500);
+    let (attempt, now) = (leader.running()["start"], leader.cluster.now());
+    leader.core().engine.may_send(attempt);
+    assert_eq!(leader.core().engine.next_start(now, &node.parse().unwrap()), Some(attempt));
+    leader.fail_over();
+    leader.settle();
+    assert!(!leader.cluster.core.engine.attempts().get(attempt).unwrap().evicted);
+    leader.exit("start", 0, None);
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn an_operator_can_resume_without_a_cleanup_whose_node_was_forgotten() {
+    let (mut leader, run) = begin(valid_job(backup()));
+    let node = leader.node_of("stop");
+    leader.exit("stop", 0, None);
+    set_absent(&mut leader, node[1..].parse().unwrap(), true);
+    leader.exit("copy", 1, None);
+    leader.pass(2_000);
+    forget(&mut leader);
+    leader.pass(2_000);
+    assert!(leader.note(run).contains("taskd job resume --skip-cleanup"), "{}", leader.note(run));
+    leader.resume(run, &Resume { skip_cleanup: true, ..Resume::default() });
+    assert_ne!(leader.node_of("stop"), node);
+    // The option does not apply to later cleanups.
+    leader.succeed_in_turn("stop copy start");
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
 }

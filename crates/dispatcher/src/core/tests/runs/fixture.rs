@@ -8,9 +8,10 @@ use attempts::Fence;
 use lifecycle::Progress;
 use proto::api::{Submission, Submitted};
 use proto::config::{ConfigRevision, Workload};
-use proto::job::{Job, JobStep, RunQuery, StepDependency};
+use proto::job::{Job, JobStep, Resume, RunQuery, StepDependency};
 use proto::leader::OutcomeReport;
 use proto::level::{self, Levels};
+use proto::operate::{OperateOrder, Said};
 use proto::runner::Outcome;
 use proto::task::{AttemptEnd, Condition, ExecPayload, TaskSpec, TaskState};
 use proto::{AttemptId, Incarnation, TaskId};
@@ -70,10 +71,18 @@ pub(super) fn call() -> TaskSpec {
 impl Leader {
     /// Starts a leader with three nodes. `n0` and `n1` have the label `role=db`.
     pub(super) fn new(workload: Workload) -> Self {
-        let nodes = [("n0", "db"), ("n1", "db"), ("n2", "web")];
-        let mut cluster = Cluster::new(
-            nodes.map(|(node, role)| capacity(64, &["exec"], &[("node", node), ("role", role)])),
-        );
+        Self::with_nodes(3, workload)
+    }
+
+    /// Like [`new`](Self::new), with this number of nodes.
+    pub(super) fn with_nodes(count: usize, workload: Workload) -> Self {
+        let mut cluster = Cluster::new((0..count).map(|index| {
+            capacity(
+                64,
+                &["exec"],
+                &[("node", &format!("n{index}")), ("role", if index < 2 { "db" } else { "web" })],
+            )
+        }));
         let levels = Arc::new(Levels { cluster: level::THIRD, members: Vec::new() });
         cluster.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
         cluster.core.engine.internals().settings.payload_inline_max = 4_096;
@@ -236,6 +245,24 @@ impl Leader {
 
     pub(super) fn retry(&mut self, id: TaskId) {
         self.cluster.core.retry(self.cluster.now(), &id.to_string()).unwrap();
+        self.settle();
+    }
+
+    pub(super) fn resume(&mut self, id: TaskId, options: &Resume) {
+        self.cluster.core.resume_run(self.cluster.now(), &id.to_string(), options).unwrap();
+        self.settle();
+    }
+
+    /// Drains a node with a deadline that has already passed, or ends its drain.
+    pub(super) fn set_drained(&mut self, node: &str, is_drained: bool) {
+        let node = node.parse().unwrap();
+        let order = match is_drained {
+            true => {
+                OperateOrder::Drain { node, said: Said::default(), deadline_in_ms: Some(0), absent: false }
+            }
+            false => OperateOrder::Undrain { node },
+        };
+        self.cluster.core.engine.operate(self.cluster.now(), order).unwrap();
         self.settle();
     }
 

@@ -7,12 +7,14 @@ mod cleanups;
 mod fixture;
 mod gates;
 mod interactions;
+mod node_by_node;
 mod nodes;
 mod notices;
 mod prefixes;
 mod renames;
 mod resume;
 mod views;
+mod workspaces;
 
 use std::time::Duration;
 

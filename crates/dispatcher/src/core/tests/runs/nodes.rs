@@ -30,6 +30,11 @@ pub(super) fn set_absent(leader: &mut Leader, node: usize, is_absent: bool) {
     leader.cluster.members();
 }
 
+/// Removes the absent nodes from the cluster, as `taskd node forget` does.
+pub(super) fn forget(leader: &mut Leader) {
+    leader.core().engine.internals().settings.absent = tokio::sync::watch::channel(Arc::default()).1;
+}
+
 #[test]
 fn a_new_leader_reports_an_absent_node_only_if_its_labels_match() {
     for (absent, state) in [(0, TaskState::Failed), (2, TaskState::Succeeded)] {
@@ -102,7 +107,7 @@ fn a_removed_node_is_dropped_from_new_runs_and_from_resumed_ones() {
     set_absent(&mut leader, 0, true);
     leader.exit("t@n0", 1, None);
     leader.pass(2_000);
-    leader.core().engine.internals().settings.absent = tokio::sync::watch::channel(Arc::default()).1;
+    forget(&mut leader);
     leader.retry(run);
     leader.exit("t@n1", 0, None);
     leader.fail_over();

@@ -16,8 +16,12 @@ fn resume(
     current_definition: bool,
     dry_run: bool,
 ) -> String {
-    let options =
-        Resume { from: from.iter().map(|it| (*it).to_owned()).collect(), current_definition, dry_run };
+    let options = Resume {
+        from: from.iter().map(|it| (*it).to_owned()).collect(),
+        current_definition,
+        dry_run,
+        ..Resume::default()
+    };
     let now = leader.cluster.now();
     let plan = leader.core().resume_run(now, &run.to_string(), &options);
     leader.settle();

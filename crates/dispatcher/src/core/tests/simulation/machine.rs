@@ -115,6 +115,7 @@ impl Machine {
             leave_ms: self.leaving.then_some(LEAVE_MS),
             reports: self.finished(),
             farewell: self.parting.then(|| self.spool.keys().copied().collect()),
+            workspaces: Vec::new(),
         }
     }
 

@@ -1,0 +1,284 @@
+//! Jobs that run node by node, the check of unavailable nodes, and parameters that select nodes and locks.
+
+use proto::gate::{self, Gate, Signal};
+use proto::job::{Job, JobStep, Param, ParamType, Resume, RunQuery, UnavailableNodes};
+use proto::task::Condition::Success;
+use proto::task::{AttemptEnd, TaskSpec, TaskState};
+
+use super::cleanups::{backup, begin};
+use super::fixture::{Leader, call, step, valid_job, workload};
+use super::nodes::{forget, on_all_nodes, set_absent};
+use super::notices::{deliver, notifying};
+
+fn rolling(unavailable_nodes: Option<UnavailableNodes>) -> Job {
+    Job { node_by_node: true, unavailable_nodes, ..valid_job(backup()) }
+}
+
+fn turns(nodes: &str) -> String {
+    Vec::from_iter(nodes.split(' ').map(|node| format!("stop@{node} copy@{node} start@{node}"))).join(" ")
+}
+
+fn call_with(params: &str) -> TaskSpec {
+    TaskSpec { payload: params.into(), ..call() }
+}
+
+#[test]
+fn a_failure_is_undone_on_its_node_and_a_resumed_run_continues_there() {
+    let (mut leader, run) = begin(rolling(None));
+    leader.exit("stop@n0", 0, None);
+    leader.exit("copy@n0", 0, Some("7"));
+    leader.succeed_in_turn("start@n0 stop@n1");
+    leader.exit("copy@n1", 1, None);
+    leader.succeed_in_turn("start@n1");
+    assert_eq!(leader.states(run), (TaskState::Failed, "succeeded failed succeeded".to_owned()));
+    let note = leader.note(run);
+    assert!(
+        note.starts_with("step copy failed on n1") && note.ends_with("; 1 of 3 nodes succeeded"),
+        "{note}"
+    );
+    let copy = leader.core().run_view(&run.to_string(), &RunQuery::default()).unwrap().steps.remove(1);
+    assert_eq!((copy.total, copy.succeeded, copy.failed, copy.remaining_nodes[0].as_str()), (3, 1, 1, "n2"));
+    leader.fail_over();
+    leader.retry(run);
+    leader.succeed_in_turn(&turns("n1 n2"));
+    assert_eq!(leader.states(run), (TaskState::Succeeded, "succeeded succeeded succeeded".to_owned()));
+    let result = r#"{"n0":{"copy":7},"n1":{"copy":null},"n2":{"copy":null}}"#;
+    assert_eq!(leader.task(run).view(true).result.unwrap(), result);
+}
+
+#[test]
+fn a_run_that_starts_over_repeats_the_finished_nodes() {
+    let (mut leader, run) = begin(rolling(None));
+    leader.succeed_in_turn(&format!("{} stop@n1 copy@n1", turns("n0")));
+    leader.exit("start@n1", 1, None);
+    leader.resume(run, &Resume { start_over: true, ..Resume::default() });
+    leader.succeed_in_turn(&format!("start@n1 {}", turns("n0 n1 n2")));
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn no_node_is_touched_unless_all_are_available() {
+    let mut steps = backup();
+    steps[0].task.rules = on_all_nodes(None).rules;
+    let plain = Job { unavailable_nodes: Some(UnavailableNodes::Fail), ..valid_job(steps) };
+    for (job, first) in [(rolling(None), "stop@n0"), (plain, "stop@n0 stop@n1 stop@n2")] {
+        let mut leader = Leader::at_fourth_level(workload(job));
+        leader.set_drained("n2", true);
+        let run = leader.submit(call());
+        assert_eq!(leader.note(run), "the run requires all of its nodes, but n2 is drained");
+        assert_eq!(leader.cluster.core.db().iter().count(), 1);
+        // A node that restarts is awaited.
+        leader.set_drained("n2", false);
+        set_absent(&mut leader, 1, true);
+        leader.retry(run);
+        leader.pass(10_000);
+        assert_eq!((leader.task(run).state(), leader.names()), (TaskState::Running, String::new()));
+        set_absent(&mut leader, 1, false);
+        leader.pass(2_000);
+        assert_eq!(leader.names(), first);
+    }
+}
+
+#[test]
+fn a_node_that_becomes_unavailable_before_its_turn_stops_the_run_until_it_is_forgotten() {
+    let (mut leader, run) = begin(rolling(None));
+    set_absent(&mut leader, 1, true);
+    leader.succeed_in_turn(&turns("n0"));
+    leader.pass(32_000);
+    assert_eq!(
+        leader.note(run),
+        "the run requires all of its nodes, but n1 is absent; 1 of 3 nodes succeeded"
+    );
+    forget(&mut leader);
+    leader.retry(run);
+    leader.succeed_in_turn(&turns("n2"));
+    assert_eq!(leader.note(run), "skipped 1 node: n1 is no longer in the cluster");
+}
+
+#[test]
+fn skipped_nodes_are_reported_in_the_status_the_result_and_a_notice() {
+    let mut steps = vec![step("a", &[])];
+    steps[0].task.rules = on_all_nodes(Some(1)).rules;
+    let plain = Job { unavailable_nodes: Some(UnavailableNodes::Skip), ..valid_job(steps) };
+    for (job, names) in
+        [(rolling(Some(UnavailableNodes::Skip)), turns("n1 n2")), (plain, "a@n1 a@n2".to_owned())]
+    {
+        let mut leader = Leader::at_fourth_level(notifying(workload(job)));
+        leader.set_drained("n0", true);
+        let run = leader.submit(call());
+        leader.fail_over();
+        leader.pass(2_000);
+        let view = leader.core().run_view(&run.to_string(), &RunQuery::default()).unwrap();
+        assert_eq!(view.task.note.as_deref(), Some("skipped 1 node: n0 is drained"));
+        leader.succeed_in_turn(&names);
+        assert_eq!(
+            (leader.task(run).state(), leader.note(run)),
+            (TaskState::Succeeded, "skipped 1 node: n0 is drained")
+        );
+        assert!(leader.task(run).view(true).result.unwrap().ends_with(r#","$skipped":{"n0":"is drained"}}"#));
+        assert_eq!(deliver(&mut leader), ["missed job j"]);
+
+        ["n1", "n2"].into_iter().for_each(|node| leader.set_drained(node, true));
+        let run = leader.submit(call());
+        assert!(
+            leader.task(run).state() == TaskState::Failed
+                && leader.note(run).starts_with("no node is available")
+        );
+    }
+}
+
+#[test]
+fn a_resumed_run_tries_its_skipped_nodes_after_the_failed_one() {
+    let mut leader = Leader::at_fourth_level(workload(rolling(Some(UnavailableNodes::Skip))));
+    leader.set_drained("n0", true);
+    let run = leader.submit(call());
+    leader.exit("stop@n1", 1, None);
+    leader.succeed_in_turn("start@n1");
+    leader.set_drained("n0", false);
+    leader.retry(run);
+    leader.succeed_in_turn(&turns("n1 n0 n2"));
+    assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
+}
+
+#[test]
+fn a_step_can_drain_its_own_node() {
+    let (mut leader, _) = begin(rolling(None));
+    leader.set_drained("n0", true);
+    for name in turns("n0").split(' ') {
+        leader.pass(1_500);
+        assert!(!leader.cluster.core.engine.attempts().get(leader.running()[name]).unwrap().evicted);
+        leader.succeed_in_turn(name);
+    }
+    assert_eq!(leader.names(), "stop@n1");
+}
+
+#[test]
+fn parameters_select_the_nodes_their_order_and_the_lock_of_a_run() {
+    let param = |name: &str, value_type| Param {
+        name: name.to_owned(),
+        value_type,
+        pattern: Some(".+".to_owned()),
+        ..Param::default()
+    };
+    let params = vec![param("hosts", ParamType::List), param("db", ParamType::String)];
+    let mut job = Job {
+        params,
+        locks: vec!["db-{db}".to_owned()],
+        node_by_node: true,
+        ..valid_job(vec![step("a", &[])])
+    };
+    job.steps[0].task.labels.insert("node".to_owned(), "{hosts}".to_owned());
+    let mut leader = Leader::at_fourth_level(workload(job));
+    let misspelled = leader.submit(call_with(r#"{"hosts":"n0,n9","db":"x"}"#));
+    assert!(
+        leader.note(misspelled).starts_with("node \"n9\" is not in the cluster"),
+        "{}",
+        leader.note(misspelled)
+    );
+    leader.submit(call_with(r#"{"hosts":"n2,n0","db":"x"}"#));
+    let waiting = leader.submit(call_with(r#"{"hosts":"n2","db":"x"}"#));
+    leader.fail_over();
+    leader.pass(2_000);
+    leader.submit(call_with(r#"{"hosts":"n1","db":"y"}"#));
+    leader.exit("a@n1", 0, None);
+    leader.succeed_in_turn("a@n2");
+    assert_eq!(leader.task(waiting).state(), TaskState::Queued);
+    leader.succeed_in_turn("a@n0 a@n2");
+    assert_eq!(leader.task(waiting).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn every_prefix_of_the_log_yields_the_same_steps() {
+    let job = Job { workspace_bytes: Some(1 << 20), ..rolling(Some(UnavailableNodes::Skip)) };
+    // The leader fails after this number of changes.
+    for crash in 0.. {
+        let mut leader = Leader::at_fourth_level(workload(job.clone()));
+        leader.set_drained("n1", true);
+        let proto::api::Submitted::Accepted { id: run } = leader.try_submit(call()) else {
+            panic!("rejected")
+        };
+        let changes = leader.core().take_changes();
+        leader.write(changes);
+        let (mut started, mut left) = (Vec::new(), Some(crash));
+        for turn in 0.. {
+            assert!(turn < 100, "crash {crash}: the run does not finish");
+            for (name, attempt) in leader.running() {
+                started.push((name, attempt));
+                leader.report(attempt, AttemptEnd::Exited { code: 0 }, None);
+            }
+            let changes = leader.decide();
+            let count = changes.len();
+            leader.write(changes.into_iter().take(left.unwrap_or(count)));
+            if left.is_some_and(|left| left < count) {
+                leader.fail_over();
+                leader.pass(2_000);
+            }
+            left = left.and_then(|left: usize| left.checked_sub(count));
+            if leader.task(run).state().is_final() {
+                break;
+            }
+        }
+        started.dedup();
+        assert_eq!(
+            Vec::from_iter(started.into_iter().map(|(name, _)| name)).join(" "),
+            turns("n0 n2"),
+            "crash {crash}"
+        );
+        assert_eq!(
+            (leader.task(run).state(), leader.note(run)),
+            (TaskState::Succeeded, "skipped 1 node: n1 is drained")
+        );
+        if left.is_some() {
+            return assert!(crash > 15);
+        }
+    }
+}
+
+#[test]
+fn each_of_a_thousand_nodes_adds_a_constant_number_of_records() {
+    let mut leader =
+        Leader::with_nodes(1_000, workload(Job { node_by_node: true, ..valid_job(vec![step("a", &[])]) }));
+    leader.pass(2_000);
+    let (before, run) = (leader.written, leader.submit(call()));
+    for _ in 0..1_000 {
+        let name = leader.names();
+        leader.exit(&name, 0, None);
+    }
+    assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+    assert!(leader.written - before < 7 * 1_000, "{}", leader.written - before);
+}
+
+#[test]
+fn gates_pause_each_node_and_keep_its_workspace() {
+    let waiting = |name: &str, gate: Gate, after| JobStep {
+        task: gate::task(&gate),
+        gate: Some(gate),
+        ..step(name, &[(after, Success)])
+    };
+    let steps = vec![
+        step("a", &[]),
+        waiting("pause", gate::gate(None, Some(5_000)), "a"),
+        waiting("approve", gate::gate(Some("go".to_owned()), None), "pause"),
+        step("b", &[("approve", Success)]),
+    ];
+    for (node_by_node, places) in [(true, &["@n0", "@n1", "@n2"][..]), (false, &[""])] {
+        let (mut leader, run) =
+            begin(Job { node_by_node, workspace_bytes: Some(1 << 20), ..valid_job(steps.clone()) });
+        for place in places {
+            let node = leader.node_of(&format!("a{place}"));
+            leader.succeed_in_turn(&format!("a{place}"));
+            leader.fail_over();
+            leader.pass(6_000);
+            assert_eq!(leader.names(), "");
+            let (now, signal) = (
+                leader.cluster.now(),
+                Signal { name: "go".to_owned(), value: "null".to_owned(), reject: false, by: None },
+            );
+            leader.core().signal(now, &run.to_string(), &signal).unwrap();
+            leader.settle();
+            assert_eq!(leader.node_of(&format!("b{place}")), node);
+            leader.succeed_in_turn(&format!("b{place}"));
+        }
+        assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+    }
+}

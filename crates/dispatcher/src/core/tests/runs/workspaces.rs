@@ -1,0 +1,86 @@
+//! Runs that keep their steps on one node.
+
+use proto::TaskId;
+use proto::job::{Job, JobStep, Resume, Workspace, WorkspaceId, WorkspaceState};
+use proto::task::Condition::Success;
+use proto::task::TaskState;
+
+use super::cleanups::begin;
+use super::fixture::{Leader, call, step, valid_job, workload};
+use super::nodes::{on_all_nodes, set_absent};
+
+fn etl() -> Job {
+    let load = JobStep { for_each: Some("[1,2]".to_owned()), ..step("load", &[("extract", Success)]) };
+    let mut job = Job { workspace_bytes: Some(1 << 20), ..valid_job(vec![step("extract", &[]), load]) };
+    job.steps[1].task.labels.insert("role".to_owned(), "db".to_owned());
+    job
+}
+
+fn workspace(leader: &Leader, name: &str) -> Option<Workspace> {
+    leader.cluster.core.start_context(leader.task(leader.running()[name].task)).unwrap().workspace
+}
+
+fn state(leader: &Leader, id: WorkspaceId) -> WorkspaceState {
+    runs::workspace_states(&leader.cluster.core.engine, vec![id])[0].1
+}
+
+#[test]
+fn a_resumed_run_returns_to_its_workspace_which_lasts_until_the_run_succeeds() {
+    let mut leader = Leader::at_fourth_level(workload(etl()));
+    leader.set_drained("n0", true);
+    let run = leader.submit(call());
+    leader.set_drained("n0", false);
+    let first = workspace(&leader, "extract").unwrap();
+    assert_eq!((leader.node_of("extract").as_str(), first.must_exist), ("n1", false));
+    leader.exit("extract", 0, None);
+    leader.exit("load[0]", 0, None);
+    assert_eq!(state(&leader, first.id), WorkspaceState::Active);
+    assert_eq!(
+        state(&leader, WorkspaceId { run: TaskId::from_u128(9), ..first.id }),
+        WorkspaceState::Obsolete
+    );
+    leader.exit("load[1]", 1, None);
+    leader.fail_over();
+    assert_eq!(state(&leader, first.id), WorkspaceState::Resumable);
+    leader.retry(run);
+    assert_eq!(leader.node_of("load[1]"), "n1");
+    assert_eq!(workspace(&leader, "load[1]"), Some(Workspace { must_exist: true, ..first.clone() }));
+    leader.exit("load[1]", 0, None);
+    assert_eq!(state(&leader, first.id), WorkspaceState::Obsolete);
+}
+
+#[test]
+fn a_run_fails_without_its_node_and_can_start_over_on_another() {
+    let (mut leader, run) = begin(etl());
+    let (node, first) = (leader.node_of("extract"), workspace(&leader, "extract").unwrap());
+    set_absent(&mut leader, node[1..].parse().unwrap(), true);
+    leader.exit("extract", 0, None);
+    for _ in 0..2 {
+        assert_eq!(leader.names(), "");
+        leader.pass(32_000);
+        assert_eq!(leader.task(run).state(), TaskState::Failed);
+        assert!(leader.note(run).contains(&format!("the workspace is on {node}")), "{}", leader.note(run));
+        leader.retry(run);
+    }
+    leader.pass(2_000);
+    leader.resume(run, &Resume { start_over: true, ..Resume::default() });
+    let second = workspace(&leader, "extract").unwrap();
+    assert!(leader.node_of("extract") != node && !second.must_exist);
+    assert_eq!(
+        [first.id, second.id].map(|id| state(&leader, id)),
+        [WorkspaceState::Obsolete, WorkspaceState::Active]
+    );
+}
+
+#[test]
+fn steps_on_all_nodes_and_on_workers_have_no_workspace() {
+    let mut steps = vec![step("build", &[]), step("reload", &[]), step("announce", &[])];
+    steps[1].task.rules = on_all_nodes(None).rules;
+    steps[2].task = proto::task::TaskSpec::new("shop.announce", b"{}".to_vec());
+    steps[2].task.rules.get_or_insert_default().worker = true;
+    let (leader, run) = begin(Job { workspace_bytes: Some(1 << 20), ..valid_job(steps) });
+    assert_eq!(leader.names(), "build reload@n0 reload@n1 reload@n2");
+    assert!(workspace(&leader, "build").is_some() && workspace(&leader, "reload@n0").is_none());
+    let announce = leader.cluster.core.db().steps_of(leader.task(run)).find(|it| it.is_for_worker()).unwrap();
+    assert!(announce.spec.labels.is_empty());
+}

@@ -1,0 +1,96 @@
+//! Validation of the keys that place a whole run: its workspace, its order of nodes and its locks.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use proto::job::{Job, Param};
+use proto::task::Limit;
+
+use super::{EXEC, Report, placeholders};
+use crate::outline;
+use crate::run::is_bound;
+use crate::selectors::{self, NODE_PARAM};
+
+/// The smallest limit on the size of a workspace, in bytes. A smaller number probably lacks its unit.
+const WORKSPACE_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Returns a description of a job's key that requires feature level 4, if it has one. The keys of steps are not included.
+pub fn fourth_level_key(job: &Job) -> Option<&'static str> {
+    let keys = [
+        (job.workspace_bytes.is_some(), "workspaces"),
+        (job.node_by_node, "jobs that run node by node"),
+        (job.unavailable_nodes.is_some(), "checks of nodes (unavailable_nodes)"),
+        (!job.locks.is_empty(), "locks of jobs"),
+        (selectors::are_used(job), "placeholders in labels, locks and limits"),
+    ];
+    keys.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+}
+
+/// Returns the job with `{node}` as a further parameter, if it runs node by node.
+pub(super) fn with_node_param(job: &Job) -> Cow<'_, Job> {
+    let mut job = Cow::Borrowed(job);
+    if job.node_by_node {
+        let pattern = Some(".+".to_owned());
+        job.to_mut().params.push(Param { name: NODE_PARAM.to_owned(), pattern, ..Param::default() });
+    }
+    job
+}
+
+/// Reports the keys of a job that contradict its steps or have no effect.
+pub(super) fn check(job: &Job, report: &mut Report) {
+    let bound = || job.steps.iter().filter(|step| is_bound(job, step));
+    let has_all_nodes = job.steps.iter().any(|step| outline(step).all_nodes);
+    report.step = None;
+    report.add_all([
+        (
+            job.workspace_bytes.is_some_and(|bytes| bytes < WORKSPACE_BYTES_MIN),
+            "workspace",
+            "the size of a workspace must be at least 1MiB",
+        ),
+        (
+            job.workspace_bytes.is_some() && !bound().any(|step| step.task.kind == EXEC),
+            "workspace",
+            "a workspace requires a command that does not run on all nodes",
+        ),
+        (
+            job.node_by_node && !has_all_nodes && bound().next().is_none(),
+            "node_by_node",
+            "node_by_node requires a step that runs on a node",
+        ),
+        (
+            job.node_by_node && job.params.iter().any(|param| param.name == NODE_PARAM),
+            "node_by_node",
+            "{node} is the current node in this job: rename the parameter node",
+        ),
+        (
+            job.unavailable_nodes.is_some() && !job.node_by_node && !has_all_nodes,
+            "unavailable_nodes",
+            "unavailable_nodes requires node_by_node, or a step with all_nodes",
+        ),
+    ]);
+    let locks = job.locks.iter().map(|key| Limit { key: key.clone(), max: 1 });
+    let checked = selectors::check_limits(locks)
+        .and_then(|()| job.locks.iter().try_for_each(|key| placeholders::check_run_lock(job, key)))
+        .and_then(|()| selectors::check_locks(job, &BTreeMap::new(), &[]));
+    if let Err(error) = checked {
+        report.add("lock", error);
+    }
+    let mut labels = BTreeMap::new();
+    for (id, step) in job.steps.iter().enumerate() {
+        report.step = Some(id);
+        let message = "every step of this job runs once for each node: remove all_nodes";
+        report.add_all([(job.node_by_node && outline(step).all_nodes, "all_nodes", message)]);
+        let is_literal = |value: &String| selectors::param_in(job, value).is_none();
+        for (key, value) in
+            step.task.labels.iter().filter(|(_, value)| is_bound(job, step) && is_literal(value))
+        {
+            let (other, required) = *labels.entry(key).or_insert((&step.name, value));
+            if required != value {
+                report.add(
+                    "label",
+                    format!("this step shares its node with step {other}, which requires {key}={required}"),
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The node to which a run binds its steps: that of its workspace, or the current one if it proceeds node by node.
+//!
+//! A [`Run`] covers one node. The leader creates another for each further node, so the rules for dependencies, cleanups and resuming
+//! apply to each node unchanged.
+
+use proto::NodeId;
+use proto::job::{Job, JobStep, StepOf};
+use proto::placing::NODE_LABEL;
+use proto::task::TaskSpec;
+
+use super::{Run, StepId};
+use crate::{json, selectors};
+
+/// The key of the skipped nodes in a run's result. Neither a step nor a node can have this name.
+const SKIPPED_KEY: &str = "$skipped";
+
+/// Returns true if a step runs on the node of its run.
+pub(crate) fn is_bound(job: &Job, step: &JobStep) -> bool {
+    let rules = step.task.rules();
+    (job.node_by_node || job.workspace_bytes.is_some())
+        && !rules.worker
+        && step.gate.is_none()
+        && !rules.fan_out.is_some_and(|it| it.all_nodes)
+}
+
+impl Run {
+    /// Binds the run to a node. Call this before any task is recorded.
+    #[must_use]
+    pub fn on_node(self, node: Option<NodeId>) -> Self {
+        Self { node, ..self }
+    }
+
+    /// Returns the node to which the run is bound.
+    pub const fn node(&self) -> Option<&NodeId> {
+        self.node.as_ref()
+    }
+
+    /// Returns the current node if the run proceeds node by node.
+    pub(super) fn for_node(&self) -> Option<&NodeId> {
+        self.node().filter(|_| self.job.node_by_node)
+    }
+
+    /// Returns the step of a task, unless the task was created for another node.
+    pub fn step_of(&self, of: &StepOf) -> Option<StepId> {
+        self.step_id(&of.step).filter(|_| of.for_node.as_ref() == self.for_node())
+    }
+
+    /// Returns true if the step runs on the node of the run.
+    pub fn is_bound(&self, step: StepId) -> bool {
+        is_bound(&self.job, &self.job.steps[step])
+    }
+
+    /// Returns a step's task with the labels by which its nodes are selected, except for its [`named_nodes`](Self::named_nodes).
+    pub fn selector(&self, step: StepId) -> TaskSpec {
+        let mut task = self.job.steps[step].task.clone();
+        selectors::fill(&mut task, &self.job, &self.params, None, true);
+        task
+    }
+
+    /// Returns the nodes that a parameter names for a step, in the caller's order.
+    pub fn named_nodes(&self, step: StepId) -> Option<Vec<&str>> {
+        selectors::label_values(&self.job, &self.params, self.job.steps[step].task.labels.get(NODE_LABEL)?)
+    }
+}
+
+/// Combines the results of the nodes of a run that has proceeded node by node.
+pub fn result_by_node(results: Vec<(&NodeId, String)>) -> String {
+    json::object(results.into_iter().map(|(node, result)| (node.as_str(), result)))
+}
+
+/// Adds the skipped nodes with their reasons to the result of a job's run, which is a JSON object.
+pub fn with_skipped_nodes(result: String, skipped: &[(&NodeId, &str)]) -> String {
+    let Some(open) = result.strip_suffix('}').filter(|_| !skipped.is_empty()) else { return result };
+    let nodes = json::object(skipped.iter().map(|(node, reason)| (node.as_str(), json::string(reason))));
+    let comma = if open == "{" { "" } else { "," };
+    format!("{open}{comma}\"{SKIPPED_KEY}\":{nodes}}}")
+}

@@ -1,0 +1,46 @@
+//! The check of a command's workspace before its start.
+
+use std::io;
+
+use clock::SharedClock;
+use proto::AttemptId;
+use proto::job::Workspace;
+use proto::task::AttemptEnd;
+
+use super::Shims;
+use crate::attempt::{Ended, NodeProblem};
+use crate::fault::Fault;
+use crate::workspaces::OpenError;
+
+/// Opens a workspace. Returns false if a cleanup has to run without it. Blocking.
+pub(super) fn open(shims: &Shims, workspace: &Workspace, now_ms: u64) -> Result<bool, OpenError> {
+    match shims.workspaces.open(workspace, shims.user.as_deref(), now_ms) {
+        Ok(()) => Ok(true),
+        Err(_) if workspace.is_for_cleanup => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the result of an attempt whose workspace could not be opened.
+pub(super) fn rejected(shims: &Shims, attempt: AttemptId, error: OpenError, clock: &SharedClock) -> Ended {
+    let node = &shims.node;
+    let message = match error {
+        OpenError::Gone => format!(
+            "the run's workspace no longer exists on {node}, because it was deleted or removed to free space; use taskd job \
+             resume --start-over"
+        ),
+        OpenError::NoAccessLists => {
+            format!(
+                "the steps of a workspace have different users, but the file system on {node} does not support ACLs"
+            )
+        }
+        OpenError::Io(error) => return failed(attempt, &error, clock),
+    };
+    Ended::never_started(attempt, AttemptEnd::Refused { message }, clock)
+}
+
+fn failed(attempt: AttemptId, error: &io::Error, clock: &SharedClock) -> Ended {
+    let fault = Fault::own("open a workspace", error);
+    let ended = Ended::never_started(attempt, fault.end(), clock);
+    Ended { problem: Some(NodeProblem::Fault(fault)), ..ended }
+}

@@ -1,0 +1,130 @@
+//! The tasks and the state of each step of a run, across all of its nodes if it proceeds node by node.
+
+use std::collections::BTreeMap;
+
+use jobs::{Counts, Run, StepId};
+use proto::job::StepState;
+use proto::task::TaskState;
+use proto::{NodeId, TaskId};
+use task_engine::Engine;
+use task_store::Task;
+
+use crate::load::first_outcome;
+use crate::visits::Visits;
+
+/// A task of a step, with its position and the final state that the run has recorded.
+pub(super) type Listed = (u32, TaskId, Option<TaskState>);
+
+/// A run's current node together with its finished and remaining ones.
+pub(super) struct Listing<'a> {
+    pub(super) run: &'a Run,
+    pub(super) round: u32,
+    /// The description of the skipped nodes, if there are any.
+    pub(super) skip_note: Option<String>,
+    is_finished: bool,
+    is_stopped: bool,
+    /// The tasks of the finished nodes, by step.
+    earlier: Vec<Vec<Listed>>,
+    /// The nodes that follow the current one.
+    later: Vec<NodeId>,
+}
+
+impl<'a> Listing<'a> {
+    pub(super) fn new(engine: &Engine, task: &Task, run: &'a Run) -> Self {
+        let record = task.run.as_deref().cloned().unwrap_or_default();
+        let visits = Visits::load(engine, task.id(), &record);
+        let finished =
+            visits.nodes().iter().filter(|node| visits.has_succeeded(node) && Some(*node) != run.node());
+        let positions: BTreeMap<_, _> = finished.zip(0_usize..).collect();
+        let children = (!positions.is_empty()).then(|| engine.db().steps_of(task)).into_iter().flatten();
+        // Of two tasks for one step, node and item, the later one counts.
+        let latest: BTreeMap<_, _> = children
+            .filter_map(|child| {
+                let of = child.step_of().filter(|of| of.round >= record.start_round)?;
+                Some(((run.step_id(&of.step)?, *positions.get(of.for_node.as_ref()?)?, of.index), child))
+            })
+            .collect();
+        let mut earlier: Vec<Vec<Listed>> = vec![Vec::new(); run.job().steps.len()];
+        for ((step, ..), child) in latest {
+            if child.state() == TaskState::Succeeded || run.allows(step, first_outcome(child)) {
+                let position = earlier[step].len() as u32;
+                earlier[step].push((position, child.id(), Some(child.state())));
+            }
+        }
+        // A cancelled run fails if one of its cleanups does.
+        let is_stopped =
+            matches!(task.state(), TaskState::Cancelling | TaskState::Cancelled | TaskState::TimedOut)
+                || task.state() == TaskState::Failed && task.previous_state() == Some(TaskState::Cancelling);
+        Self {
+            run,
+            round: record.round,
+            skip_note: visits.skip_note(&record),
+            is_finished: task.state().is_final(),
+            is_stopped,
+            earlier,
+            later: visits.remaining(&record).cloned().collect(),
+        }
+    }
+
+    /// Returns the tasks of a step from the position `from` on.
+    pub(super) fn tasks(&self, step: StepId, from: u32) -> impl Iterator<Item = Listed> + Clone {
+        let (earlier, count) = (&self.earlier[step], self.earlier[step].len() as u32);
+        let current = self.run.tasks(step, from.saturating_sub(count));
+        earlier
+            .iter()
+            .skip(from as usize)
+            .copied()
+            .chain(current.map(move |(index, id, end)| (count + index, id, end)))
+    }
+
+    /// Returns the item at this position. The items of finished nodes are no longer known.
+    pub(super) fn item(&self, step: StepId, position: u32) -> Option<String> {
+        self.run.item(step, position.checked_sub(self.earlier[step].len() as u32)?)
+    }
+
+    pub(super) fn counts(&self, step: StepId) -> Counts {
+        let mut counts = self.run.counts(step);
+        for (.., end) in &self.earlier[step] {
+            *if *end == Some(TaskState::Succeeded) { &mut counts.succeeded } else { &mut counts.failed } += 1;
+        }
+        counts
+    }
+
+    /// Returns the number of a step's tasks, as far as it is known. Each node without tasks counts as one.
+    pub(super) fn total(&self, step: StepId) -> u32 {
+        let current = self.run.total(step).filter(|_| !self.is_between_nodes());
+        if !self.run.job().node_by_node {
+            return current.unwrap_or(0);
+        }
+        (self.earlier[step].len() + self.later.len()) as u32
+            + current.unwrap_or(self.run.node().is_some().into())
+    }
+
+    /// Returns the nodes on which a step has no task.
+    pub(super) fn remaining_nodes(&self, step: StepId) -> impl Iterator<Item = &NodeId> {
+        let run = self.run;
+        let lacks_task =
+            run.job().node_by_node && run.total(step) != Some(0) && run.tasks(step, 0).next().is_none();
+        run.remaining_nodes(step).chain(run.node().filter(|_| lacks_task)).chain(&self.later)
+    }
+
+    /// Returns the state of a step. After a failure or a cancellation, that is its state on the current node.
+    pub(super) fn state(&self, step: StepId) -> StepState {
+        let current = self.run.state(step, self.is_stopped);
+        let has_earlier = !self.earlier[step].is_empty();
+        match current {
+            _ if !self.run.job().node_by_node => current,
+            _ if self.is_between_nodes() && self.is_finished && has_earlier => StepState::Succeeded,
+            _ if self.is_between_nodes() && self.is_finished && !self.is_stopped => StepState::Skipped,
+            _ if self.is_finished || self.is_stopped => current,
+            StepState::Succeeded if self.later.is_empty() => current,
+            StepState::Failed if !self.run.is_failure_allowed(step) => current,
+            _ if self.tasks(step, 0).next().is_none() => StepState::Pending,
+            _ => StepState::Running,
+        }
+    }
+
+    fn is_between_nodes(&self) -> bool {
+        self.run.job().node_by_node && self.run.node().is_none()
+    }
+}
