@@ -138,7 +138,7 @@ enum Part {
     Vips,
     /// Thousands of tasks with retries, graphs, locks, schedules and cancels, while everything is done to their cluster
     Tasks,
-    /// Scheduled pipelines with fan-out, resumed runs and notifications, under the same faults
+    /// Scheduled pipelines with notifications, and maintenance jobs that are cancelled and resumed, under the same faults
     Jobs,
     /// The archive in SeaweedFS, while leaders are killed, the store is unavailable and a node is destroyed
     History,

@@ -195,7 +195,8 @@ impl Node {
         let copy = self.dir.join(&id);
         // What ends meanwhile is missed, and makes no difference.
         let _ = process::run(Command::new("cp").arg("-a").arg(&self.node.data_dir).arg(&copy), "");
-        let config = self.node.config().renamed(&id, &format!("{}:{}", self.address, PORT + 1), &copy);
+        let mut config = self.node.config().renamed(&id, &format!("{}:{}", self.address, PORT + 1), &copy);
+        config.set_quoted("node.socket", "");
         let mut twin = cluster::Node::new(config, &self.dir, &self.node.program, self.node.host.clone())?;
         twin.environment.clone_from(&self.node.environment);
         twin.start()?;

@@ -1,8 +1,10 @@
 //! Scheduled pipelines with fan-out, failure handlers, resumed runs and notifications, under the faults of the task suite.
 //!
 //! `cluster.toml` defines the job, and `step.sh` is the command of every step. [`check`] evaluates the history that the steps write.
+//! The jobs of [`maintenance`] run in the same cluster.
 
 pub(crate) mod check;
+mod maintenance;
 pub(crate) mod receiver;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use self::check::Evidence;
+use self::maintenance::Maintenance;
 use self::receiver::Receiver;
 use super::fault::FaultSchedule;
 use super::{GIVE_UP, Options, PEACE_MS_MAX, STUCK, ScheduleView, TIMING, TaskResults, purged};
@@ -50,9 +53,8 @@ fn play(
     let mut lab = Lab::start(1, dir, program, TIMING, interrupt)?;
     let webhook = Receiver::bind(&lab, PEOPLE_ADDRESS, receiver::http)?;
     let mail = Receiver::bind(&lab, PEOPLE_ADDRESS, receiver::smtp)?;
-    fs::write(dir.join("cluster.toml"), prepare(dir, &webhook, &mail)?)?;
+    let (maintenance, _worker) = Maintenance::start(&mut lab, prepare(dir, &webhook, &mail)?)?;
     let client = lab.client.clone();
-    process::run(client.command(&client.addresses, &["config", "apply"]).arg(dir.join("cluster.toml")), "")?;
 
     let (mut violations, resumed) = (Vec::new(), Mutex::default());
     let (stop_resuming, stop_receiving) = (Interrupt::default(), Interrupt::default());
@@ -61,8 +63,13 @@ fn play(
         scope.spawn(|| webhook.serve(options.seed, &stop_receiving));
         scope.spawn(|| mail.serve(!options.seed, &stop_receiving));
         let resumer = scope.spawn(|| resume(&client, dir, &resumed, &stop_resuming));
+        let join_operators = maintenance.spawn(scope, options.seed, [&stop_resuming, &stop_receiving]);
         let faults = inject(&mut lab, options, lateness, &mut violations)?;
+        if violations.is_empty() {
+            maintenance.await_coverage(interrupt)?;
+        }
         stop_resuming.set();
+        violations.extend(join_operators().err().map(|error| format!("{error:#}")));
         // A panic has already been printed.
         let _ = resumer.join();
         let schedules = pause(&lab)?;
@@ -83,10 +90,12 @@ fn play(
     };
     let report = check::check(&evidence);
     let leadership = history::check(&lab.histories(), TIMING);
-    violations.extend(report.violations);
+    let maintained = maintenance.check(&webhook.accepted, interrupt)?;
+    let summary = maintained.summary();
+    violations.extend(report.violations.into_iter().chain(maintained.violations));
     violations.extend(leadership.violations.iter().map(ToString::to_string));
     let table = format!(
-        "seed {}: the webhook refused {} deliveries, and the SMTP server {}\n{} runs with {} tasks ({} failed, {} resumed), \
+        "seed {}: the webhook refused {} deliveries, and the SMTP server {}\nmaintenance: {summary}\n{} runs with {} tasks ({} failed, {} resumed), \
          {faults} faults under {} leaders in {:.0} s, {} violations",
         options.seed,
         webhook.refused,
@@ -160,7 +169,7 @@ fn inject(
 /// Resumes about half of the failed runs until `stop` is set, and records the acknowledged retries.
 pub(crate) fn resume(client: &Client, dir: &Path, resumed: &Mutex<BTreeSet<String>>, stop: &Interrupt) {
     while stop.sleep(Duration::from_secs(1)).is_ok() {
-        let list = query(client, &["job", "runs"]).unwrap_or_default();
+        let list = query(client, &["job", "runs", "pipeline"]).unwrap_or_default();
         let failed = list["runs"].as_array().into_iter().flatten().filter(|run| run["state"] == "failed");
         for id in failed.filter_map(|run| run["id"].as_str()).filter(|id| *id < "8") {
             if !lock(resumed).contains(id)
