@@ -11,6 +11,7 @@ use crate::support::{Cluster, SOON, lines};
 
 const COLD_BACKUP: &str = include_str!("../../../../../examples/pipelines/cold-backup.toml");
 const ROLLING_RESTART: &str = include_str!("../../../../../examples/pipelines/rolling-restart.toml");
+const ETL: &str = include_str!("../../../../../examples/pipelines/etl.toml");
 const BRANCH: &str = include_str!("../../../../../examples/pipelines/branch.toml");
 
 /// A replacement for `systemctl` that records its calls, and that does not return from `stop` while the file `hang` exists.
@@ -137,4 +138,29 @@ async fn a_rolling_restart_checks_its_nodes_first_and_resumes_at_the_failed_one(
             .map(|call| format!("{call} {node}"))
     };
     assert_eq!(lines(&dir.join("calls")), ["n3", "n1", "n1", "n2"].map(turn).concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backfill_processes_each_day_in_its_own_workspace() {
+    let cluster = Cluster::start(3).await;
+    let (dir, days) = (cluster.dir.path(), ["2020-02-28", "2020-02-29", "2020-03-01"]);
+    ["orders", "totals"].into_iter().for_each(|name| fs::create_dir(dir.join(name)).unwrap());
+    for (number, day) in days.iter().enumerate() {
+        fs::write(dir.join(format!("orders/{day}.csv")), format!("bob,{number}\nada,5\nbob,10\n")).unwrap();
+    }
+    apply(&cluster, &ETL.replace("/srv/shop", dir.to_str().unwrap())).await;
+    let range = ["--from", "2020-02-29", "--to", "2020-03-02", "--parallel", "2"];
+    succeeds(&cluster, &[&["schedule", "backfill", "daily-orders"], &range[..]].concat()).await;
+    let backfill = until("the backfill finishes", SOON, async || {
+        let schedule = succeeds(&cluster, &["schedule", "show", "daily-orders", "-o", "json"]).await.json();
+        Some(schedule["backfill"].clone()).filter(|backfill| backfill["finished_ms"].is_u64())
+    })
+    .await;
+    assert_eq!(backfill["succeeded"], 3, "{backfill}");
+    for (number, day) in days.iter().enumerate() {
+        assert_eq!(
+            lines(&dir.join(format!("totals/{day}.csv"))),
+            ["ada,5".to_owned(), format!("bob,1{number}")]
+        );
+    }
 }
