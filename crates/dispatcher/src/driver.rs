@@ -131,6 +131,8 @@ pub(crate) struct Driver {
     unwritten: VecDeque<Vec<Change>>,
     /// Replies and other consequences that have to wait until all changes before them have committed.
     held: Vec<Release>,
+    /// Workspaces that are obsolete according to the committed log, and whose nodes have not been told.
+    obsolete: std::collections::BTreeSet<proto::job::WorkspaceId>,
     groups: VecDeque<Group>,
     io: JoinSet<Done>,
     /// Number of bytes that new tasks may still occupy in the log. None if the log has to be asked for the present number.
@@ -179,6 +181,7 @@ impl Driver {
             log_failure,
             unwritten: VecDeque::new(),
             held: Vec::new(),
+            obsolete: Default::default(),
             groups: VecDeque::new(),
             io: JoinSet::new(),
             room: None,

@@ -67,11 +67,13 @@ pub struct Outcome {
     pub state: TaskState,
     /// The exit code.
     pub exit_code: Option<i32>,
+    /// True if the task could not start, or was lost with its node.
+    pub is_prevented: bool,
 }
 
 impl From<TaskState> for Outcome {
     fn from(state: TaskState) -> Self {
-        Self { state, exit_code: None }
+        Self { state, exit_code: None, is_prevented: false }
     }
 }
 

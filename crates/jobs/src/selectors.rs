@@ -13,6 +13,9 @@ use crate::placeholder::{Placeholder, Source, embedded};
 /// The name of the placeholder for the current node of a run that proceeds node by node.
 pub(crate) const NODE_PARAM: &str = "node";
 
+/// Maximum length of a label's value, in bytes.
+const LABEL_BYTES_MAX: usize = 256;
+
 /// The values of a run's parameters, by name.
 type Params = BTreeMap<String, String>;
 
@@ -101,6 +104,9 @@ pub(crate) fn check_values(job: &Job, params: &Params) -> Result<(), String> {
         if values.is_empty() || values.iter().any(|value| value.is_empty() || value.contains('|')) {
             return Err(format!("{text} selects nodes, so it must not be empty or contain \"|\""));
         }
+        if values.iter().any(|value| value.len() > LABEL_BYTES_MAX) {
+            return Err(format!("{text} selects nodes, so a value must not exceed {LABEL_BYTES_MAX} bytes"));
+        }
     }
     let invalid = |error| format!("the parameters yield an invalid lock or limit: {error}");
     if !job.locks.is_empty() {
@@ -120,10 +126,19 @@ pub(crate) fn check_values(job: &Job, params: &Params) -> Result<(), String> {
 /// # Errors
 /// The run and a step have the same key. The step could wait forever for the run that waits for it.
 pub fn check_locks(job: &Job, params: &Params, of_run: &[Limit]) -> Result<(), String> {
+    check_locks_on(job, params, of_run, None)
+}
+
+pub(crate) fn check_locks_on(
+    job: &Job,
+    params: &Params,
+    of_run: &[Limit],
+    node: Option<&NodeId>,
+) -> Result<(), String> {
     let mut held = run_locks(job, params);
     held.extend(of_run.iter().map(|limit| limit.key.clone()));
     for step in job.steps.iter().filter(|_| !held.is_empty()) {
-        let mut keys = step.task.rules().limits.iter().map(|limit| fill_key(&limit.key, params, None));
+        let mut keys = step.task.rules().limits.iter().map(|limit| fill_key(&limit.key, params, node));
         if let Some(key) = keys.find(|key| held.contains(key)) {
             return Err(format!(
                 "step {} would wait forever for the lock or limit {key:?}, which its run holds: remove it \

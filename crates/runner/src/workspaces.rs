@@ -171,13 +171,19 @@ impl Workspaces {
             known.iter_mut().filter(|(id, it)| it.state != WorkspaceState::Active && !in_use.contains(id));
         let mut idle: Vec<_> = idle.collect();
         idle.sort_by_key(|(_, it)| std::cmp::Reverse(it.used_ms));
-        let resumable = idle.iter().filter(|(_, it)| it.state == WorkspaceState::Resumable).count();
+        let oldest = idle.iter().rfind(|(_, it)| it.state == WorkspaceState::Resumable).map(|(id, _)| **id);
         let (mut count, mut bytes, mut condemned) = (0, 0_u64, Vec::new());
         for (id, known) in idle {
             if known.state == WorkspaceState::Resumable {
-                (count, bytes) = (count + 1, bytes.saturating_add(known.bytes.unwrap_or(0)));
-                let is_surplus = count > RETAINED_MAX || count > 1 && bytes > self.retained_bytes_max;
-                if !(is_surplus || is_disk_full && count == resumable) {
+                let size = known.bytes.unwrap_or(0);
+                // The newest one does not count if it alone exceeds the limit, so that it displaces no other.
+                let is_exempt = count == 0 && size > self.retained_bytes_max;
+                let total = if is_exempt { bytes } else { bytes.saturating_add(size) };
+                if count < RETAINED_MAX
+                    && total <= self.retained_bytes_max
+                    && !(is_disk_full && oldest == Some(*id))
+                {
+                    (count, bytes) = (count + 1, total);
                     continue;
                 }
                 tracing::warn!(run = %id.run, "removing the workspace of a finished run to free space; the run can only start over");
@@ -215,7 +221,12 @@ impl Workspaces {
         let is_due = |it: &Known| it.state == WorkspaceState::Resumable && it.bytes.is_none();
         let due: Vec<_> = self.known.lock().iter().filter(|(_, it)| is_due(it)).map(|(id, _)| *id).collect();
         for id in due {
-            let bytes = measure(&self.path(id));
+            // A tree that is too deep counts with the part that was visited.
+            let mut bytes = 0;
+            usage::measure(&self.path(id), |_, _, _, counted| {
+                bytes = counted;
+                !cancel.is_cancelled()
+            });
             self.known.lock().entry(id).and_modify(|it| it.bytes = Some(bytes));
         }
         let sizes = in_use.into_iter().map(|path| (measure(&path), path)).map(|(bytes, path)| (path, bytes));
@@ -252,6 +263,19 @@ mod tests {
     fn workspace(number: u64, must_exist: bool) -> Workspace {
         let id = WorkspaceId { run: TaskId::from_u128(number.into()), key: number };
         Workspace { id, bytes_max: 1 << 20, users: vec![None], must_exist, is_for_cleanup: false }
+    }
+
+    #[test]
+    fn a_large_workspace_displaces_no_smaller_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let all = Workspaces::load(&Store::open(dir.path()).unwrap(), 10).unwrap();
+        let id = |number| workspace(number, false).id;
+        for (number, bytes) in (0..).zip([1, 1, 20, 1, 30]) {
+            let known =
+                Known { state: WorkspaceState::Resumable, bytes: Some(bytes), ..Known::used_at(number) };
+            all.known.lock().insert(id(number), known);
+        }
+        assert_eq!(all.condemn(&BTreeSet::new(), false), [id(2)]);
     }
 
     #[test]

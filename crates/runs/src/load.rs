@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jobs::{Mode, Outcome, Run, StepId};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::job::Job;
-use proto::task::TaskState;
+use proto::task::{AttemptEnd, TaskState};
 use proto::{NodeId, TaskId};
 use task_engine::{Definition, Engine};
 use task_store::{Owner, RunRecord, Task};
@@ -140,7 +140,13 @@ pub(crate) fn first_outcome(task: &Task) -> Outcome {
 }
 
 fn outcome(task: &Task, state: TaskState) -> Outcome {
-    Outcome { state, exit_code: task.exit_code(state) }
+    let is_prevented = task.note.is_some()
+        || task.attempts.last().is_some_and(|attempt| match attempt.end {
+            Some(AttemptEnd::Lost { .. }) => true,
+            Some(AttemptEnd::Refused { .. }) => attempt.started_ms.is_none(),
+            _ => false,
+        });
+    Outcome { state, exit_code: task.exit_code(state), is_prevented }
 }
 
 /// Returns the step with this name, or an error that suggests another.

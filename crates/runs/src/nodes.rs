@@ -63,6 +63,8 @@ pub(crate) struct Roster {
     missing_since_ms: BTreeMap<NodeId, u64>,
     /// The nodes that the cluster listed as absent at the last scan.
     listed: BTreeSet<NodeId>,
+    /// The nodes that seemed to be removed at the last scan, and still have their profiles.
+    removed: BTreeSet<NodeId>,
     /// The unfinished tasks that must run on one node, or will have to once they start, each with the time since which its node has been unavailable.
     pinned: BTreeMap<TaskId, Option<u64>>,
 }
@@ -163,11 +165,17 @@ impl Runs {
         let roster = &self.roster;
         // A node that has just left is neither a member nor listed as absent for a moment.
         let is_settled = roster.listed.contains(node)
+            || roster.removed.contains(node)
             || !roster.profiles.contains_key(node)
             || roster.missing_since_ms.get(node).is_some_and(|ms| now_ms.saturating_sub(*ms) >= MISSING_MS);
         is_settled
             && engine.fleet().get(node).is_none_or(|runner| runner.member.is_none())
             && !engine.settings().absent.borrow().iter().any(|it| it.node == *node)
+    }
+
+    /// Returns true if two consecutive scans have found a node removed. A node that rejoins can seem so for one turn.
+    pub(crate) fn is_forgotten(&self, engine: &Engine, now_ms: u64, node: &NodeId) -> bool {
+        !self.roster.profiles.contains_key(node) && self.is_removed(engine, now_ms, node)
     }
 
     /// Removes the nodes that the cluster no longer has from the lists of a run that is being resumed, so that it can succeed.
@@ -211,9 +219,15 @@ impl Runs {
     }
 
     fn scan_node(&mut self, engine: &mut Control<'_>, now: Now, node: &NodeId) -> Option<Health> {
-        if self.is_removed(engine, now.wall_ms, node) {
-            self.roster.profiles.remove(node);
-            engine.remove_entry(Owner::Nodes, node.as_str());
+        let is_removed = self.is_removed(engine, now.wall_ms, node);
+        let was_removed = self.roster.removed.remove(node);
+        if is_removed {
+            if was_removed {
+                self.roster.profiles.remove(node);
+                engine.remove_entry(Owner::Nodes, node.as_str());
+            } else {
+                self.roster.removed.insert(node.clone());
+            }
             return None;
         }
         let member = engine.fleet().get(node).filter(|runner| runner.member.is_some());
@@ -245,7 +259,7 @@ impl Runs {
             return engine.assign_despite_drain(now, id);
         };
         let node = task.step_of().and_then(|of| of.node.as_ref()).filter(|_| task.is_cleanup());
-        if let Some(node) = node.filter(|node| self.is_removed(engine, now.wall_ms, node)) {
+        if let Some(node) = node.filter(|node| self.is_forgotten(engine, now.wall_ms, node)) {
             let reason = format!(
                 "node {node} is no longer in the cluster; to continue without this cleanup, use taskd job resume --skip-cleanup"
             );

@@ -95,6 +95,9 @@ impl Runs {
         node: &NodeId,
         needs: &[Need],
     ) -> Result<Option<&'static str>, Hold> {
+        if self.is_removed(engine, now.wall_ms, node) && !self.is_forgotten(engine, now.wall_ms, node) {
+            return Err(Hold::Wait(format!("node {node} is joining the cluster or has just been removed")));
+        }
         // The run may have drained its current node itself.
         let ignores_drain = active.run.job().node_by_node && active.run.node() == Some(node);
         let Some((problem, since_ms)) = engine.node_problem(now, node, needs, ignores_drain) else {
@@ -136,11 +139,13 @@ impl Runs {
         let mut selected = Vec::new();
         if active.visits.nodes().is_empty() {
             selected = self.matching_nodes(engine, now, &active.run, &steps)?;
+            let limits = engine.db().get(id).map_or(&[][..], |task| &task.spec.rules().limits[..]);
+            active.run.check_locks_on(&selected, limits).map_err(Hold::Reject)?;
         }
         if !record.is_placed && !skips {
             let mut unavailable = Vec::new();
             for node in selected.iter().chain(&record.node).chain(active.visits.remaining(record)) {
-                if !self.is_removed(engine, now.wall_ms, node) {
+                if !self.is_forgotten(engine, now.wall_ms, node) {
                     unavailable
                         .extend(self.absence(engine, now, active, node, &needs)?.map(|why| (node, why)));
                 }
@@ -151,7 +156,7 @@ impl Runs {
             active.visits.set_nodes(engine, id, record, selected);
         }
         while let Some(node) = record.node.clone().or_else(|| active.visits.next(round)) {
-            let problem = if self.is_removed(engine, now.wall_ms, &node) {
+            let problem = if self.is_forgotten(engine, now.wall_ms, &node) {
                 "is no longer in the cluster"
             } else if let Some(problem) = self.absence(engine, now, active, &node, &needs)? {
                 if !skips {

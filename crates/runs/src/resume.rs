@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jobs::{Mode, Run, StepId};
 use proto::api::{ApiError, ApiErrorKind};
-use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan};
+use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan, StepAction};
 use proto::task::TaskState;
 use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Definition, Engine, Unmet, invalid};
@@ -12,6 +12,7 @@ use task_store::{Owner, RunRecord, Task};
 
 use crate::load::{NodeLists, find_step, first_outcome, load_as, node_lists, restore};
 use crate::nodes::{NODES_PREFIX, nodes_entry};
+use crate::visits::Visits;
 
 /// The steps of a stopped run that have to run again.
 struct Repetition {
@@ -137,12 +138,28 @@ pub fn plan_resume(
     });
     let run = new.as_ref().unwrap_or(&old);
     check_pending_cleanups(&old, run)?;
+    let visits = Visits::load(engine, id, &record);
+    let remaining: Vec<_> = visits.remaining(&record).collect();
+    let has_more_nodes =
+        !remaining.is_empty() || !visits.nodes().is_empty() && !visits.skipped(&record).is_empty();
+    let skipped = visits.nodes().iter().filter(|node| visits.is_skipped(node));
+    let nodes: Vec<_> = record.node.iter().chain(remaining).chain(skipped).collect();
+    if let Some((step, node)) =
+        new.as_ref().filter(|_| !record.starts_over).and_then(|it| it.excluded_node(&nodes))
+    {
+        let name = &run.job().steps[step].name;
+        let message = format!(
+            "cannot resume with the current definition, because step {name} no longer runs on {node}; add --start-over"
+        );
+        return Err(ApiError::new(ApiErrorKind::Conflict, message));
+    }
     for step in &options.from {
         record.restart.push(find_step(run, id, step)?);
     }
     let Repetition { failed, restart, repeated } = Repetition::of(engine, task, run, &record);
     record.restart = restart;
     let steps = run.job().steps.iter().zip(run.actions(&failed, &repeated)).map(|(step, action)| {
+        let action = if has_more_nodes && action == StepAction::Keep { StepAction::Continue } else { action };
         PlannedStep { name: step.name.clone(), action, changed: step_in(&old, &step.name) != Some(step) }
     });
     let plan = ResumePlan {

@@ -7,7 +7,7 @@ use proto::TaskId;
 use proto::job::ITEMS_MAX;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
-use task_engine::{Annotation, Control, Engine, Now};
+use task_engine::{Annotation, Control, Engine, Now, check_record_size};
 use task_store::{Owner, RunRecord, Task, record_bytes};
 
 use crate::finish::{End, finish_run};
@@ -222,10 +222,18 @@ impl Runs {
             } else {
                 break;
             };
-            let (spec, problem) = match problem {
+            let (mut spec, mut problem) = match problem {
                 Some(problem) => (run.unfilled_task(step, index, own, parent.record.round), Some(problem)),
                 None => run.task(step, index, own, parent.record.round),
             };
+            // The configuration was checked with the placeholders in place.
+            if run.job().steps[step].task.labels.values().any(|value| value.starts_with('{'))
+                && let Err(error) = check_record_size(&spec, spec.payload.len())
+            {
+                spec.labels.clear();
+                spec.rules.get_or_insert_default().placing = None;
+                problem = Some(error.message);
+            }
             if run.is_cleanup(step) {
                 // A cleanup is always admitted. The admitted tasks of its setup limit its number.
                 *room = room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);

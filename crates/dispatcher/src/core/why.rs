@@ -159,7 +159,7 @@ impl Core {
         match open.sent {
             Sent::Unsent | Sent::InFlight => (format!("attempt {number} is being sent to node {node}"), stop),
             Sent::Unsure => (format!("checking whether node {node} received attempt {number}"), stop),
-            Sent::Accepted => match self.drain_of(now, open) {
+            Sent::Accepted => match self.drain_of(now, open).filter(|_| !task.ignores_drain()) {
                 Some((words, remedy)) => {
                     (format!("attempt {number} is running on node {node}{words}"), Some(remedy))
                 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clock::Instant;
 use coord::log::Change;
 use failpoints::Bug;
+use proto::job::WorkspaceId;
 use proto::leader::{HeartbeatReply, NotLeading};
 use proto::{Incarnation, NodeId};
 use task_engine::Effect;
@@ -20,6 +21,9 @@ use crate::watch::Watchers;
 /// Number of bytes that a record occupies in the log in addition to its content.
 const CHANGE_OVERHEAD: usize = 64;
 
+/// Number of obsolete workspaces that wait for the next heartbeats of their nodes.
+const OBSOLETE_MAX: usize = 65_536;
+
 /// Something that may be done only after a commit, such as sending an answer.
 pub(super) enum Release {
     Reply(Box<dyn FnOnce() + Send>),
@@ -30,6 +34,8 @@ pub(super) enum Release {
     Count(Counted),
     /// Shows the news up to this turn in the feed of changes.
     FeedEvent(u64),
+    /// Lets the next heartbeat response tell a node to remove these workspaces.
+    Obsolete(Vec<WorkspaceId>),
 }
 
 pub(super) struct Group {
@@ -124,6 +130,13 @@ impl Driver {
                     Err(NotLeading { node: self.parts.node.clone(), leader: None })
                 };
                 let _ = reply.send(answer);
+            }
+            Release::Obsolete(ids) => {
+                // Nodes list their workspaces again, so only those of departed nodes are lost.
+                if self.obsolete.len() >= OBSOLETE_MAX {
+                    self.obsolete.clear();
+                }
+                self.obsolete.extend(ids);
             }
             Release::Count(counted) => self.parts.metrics.count(counted),
             Release::FeedEvent(turn) => self.journal.committed(turn),

@@ -78,17 +78,23 @@ impl Driver {
             // Parts that need a commit are left out. Without any answer, the node would end all of its tasks.
             answer.end.clear();
             answer.fence_after_ms = self.core.engine.cap_fence(answer.fence_after_ms);
-        } else {
-            answer.workspaces = runs::workspace_states(&self.core.engine, workspaces);
         }
-        let removes_workspace =
-            answer.workspaces.iter().any(|(_, state)| *state == proto::job::WorkspaceState::Obsolete);
+        if !workspaces.is_empty() && !self.is_stalled(now) {
+            // A removal waits for the commit of its reason, but the response that renews the node's fence must not.
+            let states = runs::workspace_states(&self.core.engine, workspaces).into_iter();
+            let (known, uncommitted): (Vec<_>, Vec<_>) = states.partition(|(id, state)| {
+                *state != proto::job::WorkspaceState::Obsolete || self.obsolete.remove(id)
+            });
+            answer.workspaces = known;
+            if !uncommitted.is_empty() {
+                self.held.push(Release::Obsolete(uncommitted.into_iter().map(|(id, _)| id).collect()));
+            }
+        }
         let withdrawing = self.core.engine.is_withdrawing(&node);
         let beat = Release::Heartbeat(reply, answer, node, incarnation);
-        // Orders to end attempts or to remove workspaces, longer rights to run, and answers to a farewell wait for the commit of their reason.
+        // Orders to end attempts, longer rights to run, and answers to a farewell wait for the commit of their reason.
         // So does the renewal of a right that the log may still show as revoked.
         if !withdrawing
-            && !removes_workspace
             && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.engine.is_extended(answer.fence_after_ms))
         {
             self.release(beat);

@@ -137,7 +137,7 @@ impl Driver {
         }
     }
 
-    fn is_stalled(&self, now: Now) -> bool {
+    pub(super) fn is_stalled(&self, now: Now) -> bool {
         let is_slow = self.groups.front().is_some_and(|group| now.at.since(group.since) >= COMMIT_SLOW);
         self.refusing.is_some() || is_slow
     }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use proto::job::{Job, Param};
+use proto::placing::NODE_LABEL;
 use proto::task::Limit;
 
 use super::{EXEC, Report, placeholders};
@@ -81,8 +82,11 @@ pub(super) fn check(job: &Job, report: &mut Report) {
         let message = "every step of this job runs once for each node: remove all_nodes";
         report.add_all([(job.node_by_node && outline(step).all_nodes, "all_nodes", message)]);
         let is_literal = |value: &String| selectors::param_in(job, value).is_none();
-        for (key, value) in
-            step.task.labels.iter().filter(|(_, value)| is_bound(job, step) && is_literal(value))
+        for (key, value) in step
+            .task
+            .labels
+            .iter()
+            .filter(|(key, value)| is_bound(job, step) && (*key == NODE_LABEL || is_literal(value)))
         {
             let (other, required) = *labels.entry(key).or_insert((&step.name, value));
             if required != value {

@@ -14,6 +14,10 @@ const SHOWN_BYTES_MAX: usize = 64;
 impl Run {
     /// Returns true if the outcome is a failure that the step allows. A cancellation is no failure.
     pub fn allows(&self, step: StepId, outcome: Outcome) -> bool {
+        if outcome.is_prevented && self.is_bound(step) {
+            // The run has lost its node or its workspace.
+            return false;
+        }
         self.job.steps[step]
             .allow_failure
             .as_ref()

@@ -3,10 +3,12 @@
 //! A [`Run`] covers one node. The leader creates another for each further node, so the rules for dependencies, cleanups and resuming
 //! apply to each node unchanged.
 
+use std::collections::BTreeSet;
+
 use proto::NodeId;
 use proto::job::{Job, JobStep, StepOf};
 use proto::placing::NODE_LABEL;
-use proto::task::TaskSpec;
+use proto::task::{Limit, TaskSpec};
 
 use super::{Run, StepId};
 use crate::{json, selectors};
@@ -55,6 +57,25 @@ impl Run {
         let mut task = self.job.steps[step].task.clone();
         selectors::fill(&mut task, &self.job, &self.params, None, true);
         task
+    }
+
+    /// Returns a bound step whose `node` label excludes one of these nodes, and that node.
+    pub fn excluded_node<'a>(&self, nodes: &[&'a NodeId]) -> Option<(StepId, &'a NodeId)> {
+        (0..self.steps.len()).filter(|step| self.is_bound(*step)).find_map(|step| {
+            let label = self.job.steps[step].task.labels.get(NODE_LABEL)?;
+            let names = BTreeSet::from_iter(self.named_nodes(step).unwrap_or_else(|| vec![label]));
+            Some((step, *nodes.iter().find(|node| !names.contains(node.as_str()))?))
+        })
+    }
+
+    /// Like [`check_locks`](crate::check_locks), for the keys that contain `{node}`.
+    ///
+    /// # Errors
+    /// On one of the nodes, a step would wait for a lock of its own run.
+    pub fn check_locks_on(&self, nodes: &[NodeId], of_run: &[Limit]) -> Result<(), String> {
+        nodes
+            .iter()
+            .try_for_each(|node| selectors::check_locks_on(&self.job, &self.params, of_run, Some(node)))
     }
 
     /// Returns the nodes that a parameter names for a step, in the caller's order.

@@ -220,6 +220,7 @@ fn parameters_select_nodes_and_locks_and_are_not_expanded_again() {
     {
         assert!(resolve(zones, db).unwrap_err().contains(error), "{zones:?} {db:?}");
     }
+    assert!(resolve(&"a".repeat(257), "x").unwrap_err().contains("256 bytes"));
     let params = resolve("a,b", "{node}").unwrap();
     assert_eq!(crate::run_locks(&job, &params), ["all-{node}"]);
     let run = Run::new(job.clone(), params).on_node("n1".parse().ok());

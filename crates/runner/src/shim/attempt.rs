@@ -146,7 +146,8 @@ fn settle_workspace(task: &Task, end: End, started_ms: u64) -> End {
     let Some(workspace) = workspace.filter(|_| matches!(end.end, AttemptEnd::Exited { .. })) else {
         return end;
     };
-    match workspace.sync(started_ms).map(|bytes| workspace.excess(bytes)) {
+    let is_item = task.env.iter().any(|(name, _)| name == "TASKD_ITEM_INDEX");
+    match workspace.sync(started_ms, is_item).map(|bytes| workspace.excess(bytes)) {
         _ if !end.end.is_success() => end,
         Ok(None) => end,
         Ok(Some(message)) => AttemptEnd::Refused { message }.into(),

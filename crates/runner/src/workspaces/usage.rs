@@ -17,6 +17,8 @@ const DEPTH_MAX: usize = 128;
 const TOO_DEEP: u64 = u64::MAX;
 /// Number of changed entries above which one sync of the file system is faster than a sync of each.
 const SYNCS_MAX: usize = 256;
+/// Number of entries that an item of a fan-out visits, so that all items together take linear time. The daemon measures the rest.
+const ITEM_VISITS_MAX: usize = 1_000;
 /// Time by which a file's timestamp can precede the change, in seconds.
 const TIMESTAMP_SLACK_S: i64 = 2;
 
@@ -43,14 +45,19 @@ impl WorkspaceDir {
     }
 
     /// Forces the changes since `started_ms` to disk, so that a power failure cannot take the files of a finished step. Returns the
-    /// size of the workspace, or a lower bound if that exceeds the limit. Blocking.
-    pub(crate) fn sync(&self, started_ms: u64) -> io::Result<u64> {
+    /// size of the workspace, or a lower bound if that exceeds the limit or the attempt `is_item` of a fan-out. Blocking.
+    pub(crate) fn sync(&self, started_ms: u64, is_item: bool) -> io::Result<u64> {
         let since_s = (started_ms / 1_000).cast_signed() - TIMESTAMP_SLACK_S;
-        let (mut syncs, mut needs_all) = (0, false);
+        let (mut syncs, mut visits, mut needs_all) = (0, 0, false);
         let bytes = measure(&self.path, |dir, name, stat, bytes| {
             if !needs_all && stat.st_ctime >= since_s {
                 syncs += 1;
                 needs_all = syncs > SYNCS_MAX || sync_entry(dir, name, stat).is_err();
+            }
+            visits += 1;
+            if is_item && visits > ITEM_VISITS_MAX {
+                needs_all = true;
+                return false;
             }
             self.bytes_max.is_none_or(|max| bytes <= max)
         });
@@ -122,7 +129,7 @@ mod tests {
         std::os::unix::fs::symlink(&outside, path.join("link")).unwrap();
         nix::unistd::mkfifo(&path.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let workspace = WorkspaceDir { path: path.clone(), bytes_max: Some(3 << 19) };
-        let bytes = workspace.sync(0).unwrap();
+        let bytes = workspace.sync(0, false).unwrap();
         assert!(bytes > 1 << 20 && workspace.excess(bytes).is_none(), "{bytes}");
         fs::create_dir_all(path.join("d/".repeat(DEPTH_MAX))).unwrap();
         assert!(workspace.excess(measure(&path, |_, _, _, _| true)).unwrap().contains("levels"));

@@ -69,6 +69,12 @@ impl Engine {
     /// The job or the parameters have become invalid since the run's schedule was added.
     pub(super) fn copy_definition(&mut self, id: TaskId) -> Result<(), String> {
         let name = self.definition_entry(id);
+        // The log can contain the definition without the record that was written with it.
+        let stored = self.definition(id).filter(|it| !it.job.locks.is_empty());
+        if let Some(Definition { job, params }) = stored {
+            self.db
+                .change(id, |task| task.run.get_or_insert_default().locks = jobs::run_locks(&job, &params));
+        }
         let task = self.db.get(id).filter(|_| !self.db.has_entry(Owner::Task(id), &name));
         let resolved = task.map(|task| self.resolve_job(&task.spec)).transpose();
         let resolved = resolved.map_err(|error| error.message)?;

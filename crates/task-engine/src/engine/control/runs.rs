@@ -4,7 +4,7 @@ use clock::Instant;
 use placement::{Need, Now};
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
-use task_store::{TaskEvent, Transition};
+use task_store::{Account, TaskEvent, Transition};
 
 use super::Control;
 use crate::effect::Timer;
@@ -79,8 +79,17 @@ impl Control<'_> {
             && self.db.settings().paused().is_none()
             && self.kind_exhausted(&need.kind).is_none()
             && self.exhausted(&task.spec.rules().limits).is_none();
-        if may_start && self.0.hold_for_space(id).is_none() && self.0.queue.remove(place).is_some() {
-            self.0.assign(now, id, node);
+        let engine = &mut *self.0;
+        let rate =
+            engine.db.get(id).filter(|_| may_start).and_then(|task| Some((Account::of(task), task.rate()?)));
+        let is_throttled = rate
+            .is_some_and(|(account, (key, rate))| engine.rates.wait(account, key, rate, now.at).is_some());
+        if may_start
+            && !is_throttled
+            && engine.hold_for_space(id).is_none()
+            && engine.queue.remove(place).is_some()
+        {
+            engine.assign(now, id, node);
         }
     }
 

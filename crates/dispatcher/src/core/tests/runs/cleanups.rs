@@ -297,7 +297,7 @@ fn an_operator_can_resume_without_a_cleanup_whose_node_was_forgotten() {
     leader.exit("copy", 1, None);
     leader.pass(2_000);
     forget(&mut leader);
-    leader.pass(2_000);
+    leader.pass(4_000);
     assert!(leader.note(run).contains("taskd job resume --skip-cleanup"), "{}", leader.note(run));
     leader.resume(run, &Resume { skip_cleanup: true, ..Resume::default() });
     assert_ne!(leader.node_of("stop"), node);

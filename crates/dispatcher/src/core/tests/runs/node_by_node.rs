@@ -51,6 +51,9 @@ fn a_run_that_starts_over_repeats_the_finished_nodes() {
     let (mut leader, run) = begin(rolling(None));
     leader.succeed_in_turn(&format!("{} stop@n1 copy@n1", turns("n0")));
     leader.exit("start@n1", 1, None);
+    let (now, preview) = (leader.cluster.now(), Resume { dry_run: true, ..Resume::default() });
+    let plan = leader.core().resume_run(now, &run.to_string(), &preview).unwrap();
+    assert!(plan.steps.iter().all(|step| step.action == proto::job::StepAction::Continue), "{plan:?}");
     leader.resume(run, &Resume { start_over: true, ..Resume::default() });
     leader.succeed_in_turn(&format!("start@n1 {}", turns("n0 n1 n2")));
     assert_eq!(leader.task(run).state(), TaskState::Succeeded);
@@ -91,6 +94,7 @@ fn a_node_that_becomes_unavailable_before_its_turn_stops_the_run_until_it_is_for
     );
     forget(&mut leader);
     leader.retry(run);
+    leader.pass(4_000);
     leader.succeed_in_turn(&turns("n2"));
     assert_eq!(leader.note(run), "skipped 1 node: n1 is no longer in the cluster");
 }
@@ -281,4 +285,28 @@ fn gates_pause_each_node_and_keep_its_workspace() {
         }
         assert_eq!(leader.task(run).state(), TaskState::Succeeded);
     }
+}
+
+#[test]
+fn a_run_fails_if_a_step_would_wait_for_its_lock_on_one_node() {
+    let mut job = Job { locks: vec!["host-n1".to_owned()], ..rolling(None) };
+    let limit = proto::task::Limit { key: "host-{node}".to_owned(), max: 1 };
+    job.steps[1].task.rules.get_or_insert_default().limits.push(limit);
+    let (leader, run) = begin(job);
+    assert!(leader.note(run).starts_with("step copy would wait forever"), "{}", leader.note(run));
+}
+
+#[test]
+fn a_node_that_rejoins_does_not_count_as_removed() {
+    let (mut leader, run) = begin(rolling(None));
+    set_absent(&mut leader, 1, true);
+    leader.succeed_in_turn(&turns("n0"));
+    leader.pass(2_000);
+    // The list of absent nodes changes before the members do.
+    forget(&mut leader);
+    leader.pass(1_000);
+    set_absent(&mut leader, 1, false);
+    leader.pass(2_000);
+    leader.succeed_in_turn(&turns("n1 n2"));
+    assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
 }

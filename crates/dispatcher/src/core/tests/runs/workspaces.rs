@@ -84,3 +84,32 @@ fn steps_on_all_nodes_and_on_workers_have_no_workspace() {
     let announce = leader.cluster.core.db().steps_of(leader.task(run)).find(|it| it.is_for_worker()).unwrap();
     assert!(announce.spec.labels.is_empty());
 }
+
+#[test]
+fn an_allowed_failure_does_not_hide_the_loss_of_the_node() {
+    let mut job = etl();
+    job.steps[1].allow_failure = Some(Default::default());
+    let (mut leader, run) = begin(job);
+    let node = leader.node_of("extract");
+    set_absent(&mut leader, node[1..].parse().unwrap(), true);
+    leader.exit("extract", 0, None);
+    leader.pass(32_000);
+    assert_eq!(leader.task(run).state(), TaskState::Failed);
+}
+
+#[test]
+fn a_definition_that_excludes_the_node_of_the_workspace_has_to_start_over() {
+    let on = |node: &str| {
+        let mut job = etl();
+        job.steps[0].task.labels.insert("node".to_owned(), node.to_owned());
+        job
+    };
+    let (mut leader, run) = begin(on("n0"));
+    leader.exit("extract", 1, None);
+    leader.configure(workload(on("n1")));
+    let (now, options) = (leader.cluster.now(), Resume { current_definition: true, ..Resume::default() });
+    let error = leader.core().resume_run(now, &run.to_string(), &options).unwrap_err();
+    assert!(error.message.contains("no longer runs on n0"), "{error}");
+    leader.resume(run, &Resume { start_over: true, ..options });
+    assert_eq!(leader.node_of("extract"), "n1");
+}
