@@ -82,6 +82,7 @@ fn unfilled<'a>(
             (_, None) => "a schedule has no placeholders; its command can read TASKD_TICK".to_owned(),
             // `jobs::check` has rejected every placeholder that refers to an existing value and is not replaced.
             (Source::Param(name), _) if params().any(|param| param == name) => return None,
+            (Source::Param("node"), Some((job, _))) if job.node_by_node => return None,
             (Source::Step(name), Some((job, _))) if job.steps.iter().any(|step| step.name == name) => {
                 return None;
             }
@@ -149,6 +150,7 @@ mod tests {
                 "job.j.step.s.command: {volumne} is not replaced: did you mean {volume}",
             ),
             (step, "command = ['sh', '-c', 'ls {volumne} | awk 1']", "did you mean {volume}"),
+            (step, "command = ['ls', '{node}']\nnode_by_node = true", ""),
             (step, "command = ['ls', '/{date}']", "no such parameter"),
             (step, "command = ['ls', '/{steps.other}']", "no such step"),
             (step, "command = ['ls', '/{item}']", "no for_each"),
