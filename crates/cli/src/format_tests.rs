@@ -70,6 +70,7 @@ fn rows() -> Vec<Row> {
         ("lock", "disk", r#"["disk"]"#, task().lock("disk"), &[r#""locks": ["disk"]"#, r#""rules": {"limits": [{"key": "disk"}]}"#]),
         ("limit", "pool=4", r#"{"pool": 4}"#, task().limit("pool", 4), &[r#""limits": {"pool": 4}"#, r#""rules": {"limits": [{"key": "pool", "max": 4}]}"#]),
         ("worker", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true), &[]),
+        ("workflow", "", "true", Task::from(TaskSpec::new("custom", Vec::new())).worker(true).workflow(true), &[]),
         ("on_failure_kind", "undo", r#""undo""#, Task::from(TaskSpec::new("custom", Vec::new())).worker(true).on_failure_kind("undo"), &[]),
         ("job", "backup", r#""backup""#, run(), &[]),
         ("param", "level=5", r#"{"level": 5, "dir": "a=b"}"#, run().param("level", "5").param("dir", "a=b"), &[]),
@@ -124,6 +125,9 @@ async fn every_option_gives_the_same_task_in_every_format() {
             "payload" => (vec![&*flag, argument, "--kind", "custom"], r#", "kind": "custom""#),
             "command" => (vec!["--", argument], ""),
             "worker" => (vec![&*flag, "--kind", "custom"], r#", "kind": "custom""#),
+            "workflow" => {
+                (vec![&*flag, "--worker", "--kind=custom"], r#", "worker": true, "kind": "custom""#)
+            }
             "on_failure_kind" => {
                 (vec![&*flag, argument, "--worker", "--kind=custom"], r#", "worker": true, "kind": "custom""#)
             }

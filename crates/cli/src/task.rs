@@ -88,11 +88,14 @@ fn describe(task: &TaskView) -> String {
         rows.push(("schedule", format!("{}, {how} {at}{backfill}", origin.schedule)));
     }
     if let Some(step) = &spec.rules().step {
-        rows.push(("step", format!("{} of run {}", step.step, step.run)));
+        let name = if step.step.is_empty() { "decision" } else { &step.step };
+        rows.push(("step", format!("{name} of run {}", step.run)));
         let gate =
             step.gate.as_ref().and_then(|gate| run::describe::gate(gate, task.state, task.submitted_ms));
         rows.extend(gate.map(|text| ("gate", text)));
-        rows.extend(step.undoes.as_ref().map(|setup| ("undoes", format!("step {setup}"))));
+        rows.extend(step.undoes.as_ref().map(|setup| {
+            ("undoes", format!("{} {setup}", if step.workflow.is_some() { "workflow" } else { "step" }))
+        }));
     }
     if let Some(key) = &spec.idempotency_key {
         rows.push(("idempotency key", key.clone()));
@@ -165,6 +168,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
     let Retries { max, backoff_ms, backoff_ms_max } = spec.retries;
     let retries = match max {
         0 => "none".to_owned(),
+        u32::MAX => format!("unlimited, with a backoff of up to {}", span(backoff_ms_max)),
         max => {
             format!("{max}, with a backoff of {} (doubling up to {})", span(backoff_ms), span(backoff_ms_max))
         }
@@ -174,6 +178,7 @@ pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
     match &rules.job {
         // The steps of a job have their own policies.
         Some(job) => rows.insert(0, ("job", job.to_string())),
+        None if rules.workflow => rows.insert(0, ("workflow", "yes".to_owned())),
         None => rows.extend([("retries", retries), ("on lost", spec.on_lost.to_string())]),
     }
     if let Some(fan_out) = rules.fan_out {
@@ -322,11 +327,13 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
         if args.skip_cleanup { client.cancel_without_cleanup(id).await? } else { client.cancel(id).await? };
     changed(output, &task)?;
     if task.state == TaskState::Cancelling && output::progress_is_seen() {
-        output::say(if task.spec.rules().job.is_some() && !args.skip_cleanup {
-            "the run's steps are being terminated; it will be cancelled once they and any cleanup steps have finished"
-        } else {
-            "the task's processes are being terminated; it will be cancelled once they have exited"
-        });
+        output::say(
+            if (task.spec.rules().job.is_some() || task.spec.rules().workflow) && !args.skip_cleanup {
+                "the run's steps are being terminated; it will be cancelled once they and any cleanup steps have finished"
+            } else {
+                "the task's processes are being terminated; it will be cancelled once they have exited"
+            },
+        );
     }
     Ok(Exit::Ok)
 }

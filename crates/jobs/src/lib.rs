@@ -36,6 +36,7 @@ mod selectors;
 
 pub use check::{Problem, add_implied_dependencies, check, fourth_level_key, warnings};
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
+pub use run::tasks::CLEANUP_PRIORITY;
 pub use run::{
     Counts, Input, Mode, Outcome, Results, Run, StepId, outline, result_by_node, with_skipped_nodes,
 };

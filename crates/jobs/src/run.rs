@@ -4,7 +4,7 @@ mod branches;
 mod cleanups;
 mod nodes;
 mod resume;
-mod tasks;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 mod values;

@@ -240,6 +240,7 @@ impl Notices {
             return;
         }
         self.conditions.next_check = now.at + CHECK_INTERVAL;
+        self.check_suspensions(engine, now);
         for (target, route) in self.routes.iter().filter(|(_, route)| route.backlog_after_ms.is_some()) {
             for (kind, since_ms) in engine.db().backlogs() {
                 if threshold(route, Condition::Backlog, kind).is_some_and(|after| age(now, since_ms) >= after)

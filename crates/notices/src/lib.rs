@@ -17,6 +17,7 @@ mod outbox;
 mod reasons;
 mod routing;
 mod stalls;
+mod suspensions;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use task_store::EventCursor;
 use self::conditions::Conditions;
 use self::deadlines::Deadlines;
 use self::outbox::Outbox;
+use self::suspensions::Suspensions;
 
 pub use self::failures::{Failure, FailureLog};
 pub use self::hooks::Hooks;
@@ -49,4 +51,5 @@ pub struct Notices {
     /// The next check of each active run for steps that do not start.
     stalls: Deadlines,
     conditions: Conditions,
+    suspensions: Suspensions,
 }

@@ -9,6 +9,7 @@ use task_store::{Owner, Task, has_own_hook};
 
 use crate::conditions::{self, Conditions};
 use crate::outbox::Outbox;
+use crate::suspensions::{self, Suspensions};
 use crate::{Notices, targets};
 
 /// Maximum length of a notice's reason, in bytes.
@@ -60,6 +61,7 @@ impl Notices {
             engine.db().entries(Owner::Routes).map(|(name, route)| (name.to_owned(), route)).collect();
         let mut notices = Self { routes, outbox: Outbox::recover(engine.db()), ..Self::default() };
         notices.conditions = Conditions::recover(engine);
+        notices.suspensions = Suspensions::recover(engine);
         notices.watch_unfinished(engine);
         notices
     }
@@ -76,7 +78,7 @@ impl Notices {
             _ if routes.is_empty() => true,
             Some(("schedule", name)) => !name.parse().is_ok_and(|name| engine.db().schedule(&name).is_some()),
             Some(("job", name)) => !name.parse().is_ok_and(|name| engine.job(&name).is_ok()),
-            Some((conditions::PREFIX, _)) => false,
+            Some((conditions::PREFIX | suspensions::PREFIX, _)) => false,
             Some((targets::PREFIX, name)) => !routes.contains_key(name),
             Some((_, node)) => !engine.db().has_entry(Owner::Nodes, node),
             None => true,

@@ -90,7 +90,8 @@ pub struct StalledWork {
     /// The successful tasks whose results were discarded because the task log had no room.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_results: Option<Finding>,
-    /// The first few errors that connected workers report about their applications, such as rejected schedules.
+    /// The first few errors that connected workers report about their applications, such as rejected schedules, and
+    /// the kinds that have suspended workflows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub worker_problems: Vec<Finding>,
 }

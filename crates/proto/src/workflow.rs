@@ -22,8 +22,10 @@ pub const HISTORY_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The maximum size of a decision's JSON, in bytes.
 pub const DECISION_BYTES_MAX: usize = 1024 * 1024;
 
-/// The beginning of the explanation of a workflow whose decision keeps failing. The rest can quote the workflow's data.
-pub const SUSPENDED: &str = "the workflow is suspended";
+/// Returns the message with which a workflow fails if it exceeds [`STEPS_MAX`].
+pub fn too_many_steps() -> String {
+    format!("the workflow has too many steps (maximum {STEPS_MAX}): continue its work in another workflow")
+}
 
 /// The recorded state from which a worker replays a workflow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

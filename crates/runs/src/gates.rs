@@ -9,6 +9,8 @@ use proto::{TaskId, level};
 use task_engine::{Control, Engine, Now, Reason, invalid, span};
 use task_store::Task;
 
+use crate::workflows::{is_replaced, signal_without_gate};
+
 /// Stores a signal. `prefix` selects a run, or one of its gates.
 ///
 /// # Errors
@@ -51,6 +53,13 @@ pub fn signal(
                 engine.signal_gate(now, gate, received.clone(), &signal.value);
             }
             received
+        }
+        None if run.spec.rules().workflow => {
+            let gate = gates.last().filter(|gate| !is_replaced(run, gate)).map(|gate| gate.id());
+            if target.id() != id && gate.is_none() {
+                return Err(not_waiting(run, signal));
+            }
+            signal_without_gate(engine, now, (id, gate), signal)?
         }
         None => {
             // A resumed run may be about to repeat the gate, and then needs a new signal.

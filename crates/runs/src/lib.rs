@@ -1,4 +1,5 @@
-//! The controller of runs: tasks without attempts, whose steps are further tasks. [`jobs::Run`] decides which steps start.
+//! The controller of runs: tasks without attempts, whose steps are further tasks. [`jobs::Run`] decides which steps start,
+//! except in a workflow, where a worker does.
 //!
 //! ```text
 //!  queued ──locks free──▶ running ──all steps finished──▶ succeeded, failed
@@ -9,7 +10,7 @@
 //! The log has the run's definition and the tasks of its steps. A new leader rebuilds everything else from these. ADR 23 has the
 //! rationale.
 //!
-//! **Invariant:** a run acts only on changes that were handed to the log in an earlier turn. Whichever prefix of the log survives,
+//! **Invariant:** a run other than a workflow acts only on changes that were handed to the log in an earlier turn. Whichever prefix of the log survives,
 //! it contains the cause of each step and of the run's final state.
 //!
 //! **Invariant:** a run holds its locks, and counts as unfinished for its schedule, until all of its tasks have finished.
@@ -31,6 +32,7 @@ mod steps;
 mod tests;
 mod views;
 mod visits;
+mod workflows;
 mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,12 +45,14 @@ use task_store::EventCursor;
 
 use self::nodes::Roster;
 use self::visits::Visits;
+use self::workflows::Workflows;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, why_gate};
 pub use self::nodes::Health;
 pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};
+pub use self::workflows::{replay, review_decisions, suspended_workflows};
 pub use self::workspaces::workspace_states;
 
 /// A run's position in the order of submission, and its ID.
@@ -59,6 +63,7 @@ type Position = (u64, TaskId);
 pub struct Runs {
     cursor: EventCursor,
     active: BTreeMap<TaskId, Box<Active>>,
+    workflows: Workflows,
     /// Runs that may be able to start, to create a task or to finish.
     due: BTreeSet<Position>,
     /// Runs that are advanced again at the next scan.
@@ -73,7 +78,7 @@ pub struct Runs {
     next_scan: Instant,
 }
 
-/// A run that has started and not finished.
+/// A run that has started and not finished, other than a workflow.
 #[derive(Debug)]
 struct Active {
     run: jobs::Run,

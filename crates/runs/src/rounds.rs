@@ -6,13 +6,13 @@ use std::time::Duration;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use task_engine::{Annotation, Control, Engine, Now};
-use task_store::{EventCursor, Task, TaskEvent};
+use task_store::{EventCursor, Moved, Task, TaskEvent};
 
 use crate::load::{load_run, timeout_ms};
 use crate::nodes::Health;
 use crate::resume::next_record;
 use crate::visits::Visits;
-use crate::{Active, Position, Runs, workspaces};
+use crate::{Active, Position, Runs, workflows, workspaces};
 
 /// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
 const WORK_MAX: usize = 1_000;
@@ -49,6 +49,10 @@ impl Runs {
                 }
                 TaskEvent::RunRetried(id) => retried.push(*id),
                 TaskEvent::StepFinished(id) => self.ended.push(*id),
+                TaskEvent::Finished(id, _) => self.due.extend(self.workflows.finished(engine.db(), *id)),
+                TaskEvent::Moved(_, Moved { task, to: TaskState::Retrying, .. }) => {
+                    self.due.extend(self.workflows.backed_off(engine.db(), *task))
+                }
                 TaskEvent::LockReleased(key) if self.parked.contains_key(key) => {
                     _ = self.released.insert(key.clone())
                 }
@@ -62,6 +66,7 @@ impl Runs {
     pub fn is_due(&self, engine: &Engine, now: Now) -> bool {
         let is_relevant = |event: &TaskEvent| match event {
             TaskEvent::LockReleased(key) => self.parked.contains_key(key),
+            TaskEvent::Finished(id, _) => self.workflows.child(engine.db(), *id).is_some(),
             _ => matches!(event, TaskEvent::RunReady(_) | TaskEvent::StepFinished(_)),
         };
         !(self.due.is_empty() && self.ended.is_empty() && self.released.is_empty())
@@ -74,6 +79,7 @@ impl Runs {
         (self.next_scan <= now.at).then(|| {
             self.next_scan = now.at + SCAN_PAUSE;
             self.due.append(&mut self.postponed);
+            self.scan_workflows(now);
             self.scan_nodes(engine, now)
         })
     }
@@ -92,12 +98,23 @@ impl Runs {
             && let Some(position) = self.next_due_run(last)
         {
             last = Some(position);
-            if !engine.db().is_unwritten(position.1) {
+            let id = position.1;
+            let is_new_workflow = engine.db().get(id).is_some_and(|task| workflows::is_new(engine, task));
+            if is_new_workflow || !engine.db().is_unwritten(id) {
                 self.due.remove(&position);
                 work -= 1;
-                match engine.db().state_of(position.1) {
+                match engine.db().state_of(id) {
                     Some(TaskState::Queued) => _ = self.try_start(engine, now, position),
+                    _ if self.workflows.is_active(id) => {
+                        self.advance_workflow(engine, now, position, room, &mut work)
+                    }
                     _ => self.advance_run(engine, now, position, room, &mut work),
+                }
+                if is_new_workflow && self.workflows.is_active(id) {
+                    // The submission, the start and the first decision share a commit.
+                    engine.annotate(id, Annotation::WriteFirst);
+                    self.due.remove(&position);
+                    self.advance_workflow(engine, now, position, room, &mut work);
                 }
                 // A finished run releases locks, which later runs must not take from those that have waited.
                 self.observe(engine);
@@ -112,12 +129,15 @@ impl Runs {
 
     /// Starts the runs that wait for a lock, in the order of the queue, until one has to wait for it again.
     fn start_parked(&mut self, engine: &mut Control<'_>, now: Now, key: &str) {
-        while let Some((_, position)) = self.parked.get_mut(key).and_then(BTreeSet::pop_first) {
+        for _ in 0..WORK_MAX {
+            let Some((_, position)) = self.parked.get_mut(key).and_then(BTreeSet::pop_first) else {
+                return drop(self.parked.remove(key));
+            };
             if self.try_start(engine, now, position).is_some_and(|awaited| awaited == key) {
                 return;
             }
         }
-        self.parked.remove(key);
+        self.released.insert(key.to_owned());
     }
 
     /// Starts a queued run, or returns the key of the lock that it has to wait for.
@@ -150,14 +170,19 @@ impl Runs {
     /// Builds the in-memory state of a run that has started, under this or an earlier leader.
     fn activate_run(&mut self, engine: &mut Control<'_>, now: Now, id: TaskId) {
         let Some(task) = engine.db().get(id) else { return };
+        let (position, elapsed_ms) =
+            ((task.order(), id), now.wall_ms.saturating_sub(task.started_ms().unwrap_or(now.wall_ms)));
+        let deadline = |ms: u64| now.at + Duration::from_millis(ms.saturating_sub(elapsed_ms));
+        self.due.insert(position);
+        if task.spec.rules().workflow {
+            let deadline = task.spec.run_timeout_ms.map(deadline);
+            return self.workflows.activate(position, engine.claim_run(now, id, deadline));
+        }
         let run = load_run(engine, task);
-        let elapsed_ms = now.wall_ms.saturating_sub(task.started_ms().unwrap_or(now.wall_ms));
-        let deadline = timeout_ms(task, run.job())
-            .map(|ms| now.at + Duration::from_millis(ms.saturating_sub(elapsed_ms)));
+        let deadline = timeout_ms(task, run.job()).map(deadline);
         for step in run.open().filter_map(|(step, _)| engine.db().get(step)) {
             self.roster.watch(step);
         }
-        self.due.insert((task.order(), id));
         let visits = task.run.as_deref().map(|record| Visits::load(engine, id, record)).unwrap_or_default();
         let (users, claim) = (workspaces::users(&run), engine.claim_run(now, id, deadline));
         self.active.insert(id, Box::new(Active { run, claim, visits, users, obstacle: None }));
@@ -166,6 +191,9 @@ impl Runs {
 
     /// Begins the next round of a finished run that is being retried.
     fn next_round(&mut self, engine: &mut Control<'_>, id: TaskId) {
+        if engine.db().get(id).is_some_and(|task| task.spec.rules().workflow) {
+            return workflows::next_round(engine, id);
+        }
         self.prune_nodes(engine, id);
         if let Some((record, _)) = engine.db().get(id).map(|task| next_record(engine, task)) {
             engine.annotate(id, Annotation::Round(record));

@@ -265,12 +265,7 @@ impl Runs {
         spec: TaskSpec,
         end: Option<(TaskState, String)>,
     ) {
-        // The ID need not be predictable, because a task that is not in the log has never started.
-        let mut id = TaskId::from_u128(engine.random_id());
-        while engine.db().state_of(id).is_some() || engine.db().is_reserved(id) {
-            id = TaskId::from_u128(engine.random_id());
-        }
-        engine.create(now, id, spec);
+        let id = create_task(engine, now, spec);
         run.created(step, index, id);
         if let Some((state, note)) = end {
             engine.abort(now, id, state, &note);
@@ -278,6 +273,16 @@ impl Runs {
             self.roster.watch(task);
         }
     }
+}
+
+/// Creates the task of a step. Its ID need not be predictable, because a task that is not in the log has never started.
+pub(crate) fn create_task(engine: &mut Control<'_>, now: Now, spec: TaskSpec) -> TaskId {
+    let mut id = TaskId::from_u128(engine.random_id());
+    while engine.db().state_of(id).is_some() || engine.db().is_reserved(id) {
+        id = TaskId::from_u128(engine.random_id());
+    }
+    engine.create(now, id, spec);
+    id
 }
 
 /// Returns the room that is left in the log after the new task of a step. `is_idle` tells that its run has no unfinished task.

@@ -21,6 +21,7 @@ use crate::finish::step_failure;
 use crate::gates::why_gate;
 use crate::load::{find_step, load_run};
 use crate::steps::progress;
+use crate::workflows::{self, workflow_view};
 
 /// Number of schedules that a job lists.
 const SCHEDULES_MAX: usize = 20;
@@ -56,11 +57,14 @@ impl Runs {
         let task = engine.db().find(prefix)?;
         let Some(record) = &task.run else {
             let message = format!(
-                "task {0} is not a run of a job or a task on all nodes; see taskd task show {0}",
+                "task {0} is not a run of a job, a workflow or a task on all nodes; see taskd task show {0}",
                 task.id()
             );
             return Err(ApiError::new(ApiErrorKind::Invalid, message));
         };
+        if task.spec.rules().workflow {
+            return workflow_view(engine, task, query.step.as_deref());
+        }
         let loaded;
         let run = match self.active.get(&task.id()) {
             Some(active) => &active.run,
@@ -107,7 +111,10 @@ impl Runs {
         task: &Task,
         why_step: impl FnOnce(&Task) -> String,
     ) -> Reason {
-        let Some(active) = self.active.get(&task.id()) else { return why_run_waits(engine, now, task) };
+        let Some(active) = self.active.get(&task.id()) else {
+            let why = workflows::why(&self.workflows, engine, now, task, why_step);
+            return why.unwrap_or_else(|| why_run_waits(engine, now, task));
+        };
         let open = || active.run.open().filter_map(|(id, _)| engine.db().get(id));
         let needs_signal = |step: &Task| step.gate().is_some_and(|gate| gate.signal.is_some());
         let Some(step) = open().min_by_key(|step| (!needs_signal(step), step.order())) else {
@@ -120,12 +127,7 @@ impl Runs {
             };
         };
         let name = step.spec.name.as_deref().unwrap_or_default();
-        // Neither the message of a failed attempt nor the queue keys are for every reader.
-        let why = if step.state() == TaskState::Retrying || step.spec.rules().keys.is_some() {
-            format!("task {} is {}", step.id(), step.state())
-        } else {
-            why_step(step)
-        };
+        let why = why_open_step(step, why_step);
         let record = task.run.as_deref().cloned().unwrap_or_default();
         let lead = match record.obstacle {
             _ if record.is_timed_out => "the run exceeded its timeout and is being stopped".to_owned(),
@@ -143,6 +145,16 @@ impl Runs {
             setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
         let hint = why_gate(now, step).and_then(|(_, hint)| hint);
         (format!("{lead}; {name}: {why}"), hint.or_else(|| Some(format!("taskd job status {}", task.id()))))
+    }
+}
+
+/// Explains an unfinished step within the explanation of its run.
+pub(crate) fn why_open_step(step: &Task, why_step: impl FnOnce(&Task) -> String) -> String {
+    // Neither the message of a failed attempt nor the queue keys are for every reader.
+    if step.state() == TaskState::Retrying || step.spec.rules().keys.is_some() {
+        format!("task {} is {}", step.id(), step.state())
+    } else {
+        why_step(step)
     }
 }
 
@@ -205,6 +217,9 @@ fn commands(job: &proto::job::Job) -> BTreeMap<String, Vec<String>> {
 
 /// Returns a finished run with as many of its steps' tasks as the archive stores.
 pub fn archived_run(engine: &Engine, task: &Task) -> RunView {
+    if let Some(Ok(view)) = task.spec.rules().workflow.then(|| workflow_view(engine, task, None)) {
+        return view;
+    }
     let (run, round) = (load_run(engine, task), task.run.as_ref().map_or(0, |record| record.round));
     let (count, listing) = (run.job().steps.len(), Listing::new(engine, task, &run));
     let mut left = ARCHIVED_TASKS_MAX;
@@ -278,6 +293,9 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
 fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
     if engine.db().settings().paused().is_some() {
         return engine.why_unassigned(now, &task.spec, None);
+    }
+    if let Some(reason) = engine.why_not_unique(task) {
+        return reason;
     }
     let lock = engine.run_lock(task);
     let Some((lock, holder)) =

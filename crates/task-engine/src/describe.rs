@@ -22,6 +22,7 @@ pub type Reason = (String, Option<String>);
 pub fn why_finished(task: &Task) -> (String, Option<String>) {
     let end = last_end(task);
     let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
+    let retry = retry.filter(|_| task.retry_refusal().is_none());
     if let Some(note) = &task.note {
         return (
             note.to_string(),
@@ -37,6 +38,7 @@ pub fn why_finished(task: &Task) -> (String, Option<String>) {
             let signal = |name| format!("signal {name} arrived{}", by.unwrap_or_default());
             (gate.signal.as_ref().map_or_else(|| "the sleep has ended".to_owned(), signal), None)
         }
+        TaskState::Succeeded if task.spec.rules().workflow => ("the workflow succeeded".to_owned(), None),
         TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
         TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
         TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),

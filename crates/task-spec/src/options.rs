@@ -46,6 +46,11 @@ declare! {
         set: |task| if worker || task.rules.is_some() { rules(task).worker = worker },
         get: |task| [task.rules().worker],
     }
+    /// Run the task as a workflow, whose steps the workers of its kind decide. Requires `worker`
+    workflow(workflow: bool): One(BOOLEAN, "BOOL").third_level() {
+        set: |task| if workflow || task.rules.is_some() { rules(task).workflow = workflow },
+        get: |task| [task.rules().workflow],
+    }
     /// Job from the cluster configuration to run instead of a command
     job(name: proto::job::JobName): One(JOB_NAME, "NAME").third_level() {
         set: |task| set_job(task, name),

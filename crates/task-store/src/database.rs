@@ -26,6 +26,7 @@ mod unarchived;
 mod unique;
 mod usage;
 mod worker_tasks;
+mod workflows;
 mod writing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,7 @@ use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
 use self::usage::Usage;
 use self::worker_tasks::WorkerTasks;
+use self::workflows::Suspended;
 use crate::record::{Key, Meta, Schedule, Task};
 use crate::shares::EvictionQueue;
 use crate::tally::Tally;
@@ -103,7 +105,7 @@ pub struct Database {
     revision_first: u64,
     dirty: BTreeSet<TaskId>,
     /// Changed tasks whose records have to be written to the log before those of all other tasks.
-    first: BTreeSet<TaskId>,
+    first: Vec<TaskId>,
     buried: Vec<(TaskId, u64)>,
     /// Schedules by the key of their record in the log.
     schedules: BTreeMap<u128, Schedule>,
@@ -121,6 +123,7 @@ pub struct Database {
     ages: Ages,
     failures: Box<Failures>,
     runs: Box<Runs>,
+    suspended: Suspended,
     last_results: Box<LastResults>,
     entries: Box<Entries>,
     accounts: Box<Accounts>,

@@ -43,13 +43,17 @@ impl Tally {
     }
 
     pub(crate) fn count_accepted(&mut self, task: &Task) {
-        self.accepted += 1;
+        self.accepted += u64::from(!task.is_decision());
         if task.state().is_final() {
             self.count_ended(task);
         }
     }
 
     pub(crate) fn count_ended(&mut self, task: &Task) {
+        // A workflow and its decisions have the same kind.
+        if task.is_decision() {
+            return;
+        }
         // The kind is copied once per tally, not once per task.
         if let Some(states) = self.ended.get_mut(&task.spec.kind) {
             *states.entry(task.state()).or_default() += 1;

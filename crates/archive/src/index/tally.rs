@@ -129,13 +129,15 @@ impl Tallies {
     pub(super) fn count(&mut self, task: &TaskView) {
         let (spec, hour) = (&task.spec, Version::of(task).finished_ms / HOUR_MS);
         let function = function_of(spec).map(|name| format!("{FUNCTION_PREFIX}{}/{name}", spec.kind));
+        let is_gate = spec.rules().step.as_ref().is_some_and(|step| step.gate.is_some());
+        let has_kind = spec.rules().workflow || !(job::is_run(spec) || is_gate);
         let names = [
             (Grouping::Job, spec.rules().job.as_ref().map(|job| job.as_str())),
             (
                 Grouping::Schedule,
                 spec.origin.as_ref().filter(|it| !it.backfill).map(|it| it.schedule.as_str()),
             ),
-            (Grouping::Kind, (!job::is_run(spec)).then_some(spec.kind.as_str())),
+            (Grouping::Kind, has_kind.then_some(spec.kind.as_str())),
             (Grouping::Kind, function.as_deref()),
         ];
         for (by, name) in names {

@@ -21,6 +21,7 @@ pub(crate) fn run(run: &RunView, all_items: bool) -> String {
     let job = task.spec.rules().job.as_ref().map(ToString::to_string);
     let name = task.spec.name.clone().filter(|name| Some(name) != job.as_ref());
     rows.extend(job.map(|job| ("job", job)));
+    rows.extend(task.spec.rules().workflow.then(|| ("workflow", task.spec.kind.clone())));
     rows.extend(name.map(|name| ("name", name)));
     rows.push(("state", task.state.to_string()));
     rows.extend(task.progress.as_ref().map(|progress| ("progress", progress.to_string())));

@@ -28,6 +28,8 @@ pub struct Gauges {
     pub queue_oldest: Duration,
     /// Number of queued tasks that no available node can run.
     pub tasks_without_node: u64,
+    /// Number of workflows whose decisions keep failing.
+    pub suspended_workflows: u64,
     /// Size and limits of the task log.
     pub log: LogStatus,
     /// Every node that the leader knows of.
@@ -109,6 +111,7 @@ impl Core {
             paused: self.db().settings().paused().is_some(),
             since_success: self.since_success(now),
             tasks_without_node: self.nodeless.tasks(),
+            suspended_workflows: self.db().suspended_workflows().map(|(_, count, _)| count).sum(),
             stalled_schedules: stalled
                 .map(|(schedule, cause)| (schedule.name().to_string(), cause))
                 .collect(),

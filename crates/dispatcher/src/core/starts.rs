@@ -2,9 +2,10 @@
 
 use placement::Batch;
 use proto::NodeId;
+use proto::api::ApiError;
 use proto::runner::{Start, StartContext};
 use proto::worker::SyncResponse;
-use task_engine::{InStart, Incomplete, LogState, Now};
+use task_engine::{InStart, Incomplete, LogState, Now, WorkerSync};
 use task_store::Task;
 
 use super::Core;
@@ -60,6 +61,19 @@ impl Core {
         (context != StartContext::default()).then(|| Box::new(context))
     }
 
+    /// See [`Engine::begin_sync`](task_engine::Engine::begin_sync).
+    pub(crate) fn begin_sync(
+        &mut self,
+        now: Now,
+        mut sync: WorkerSync,
+        log: LogState,
+    ) -> Result<(), ApiError> {
+        if log == LogState::Writable {
+            runs::review_decisions(&mut self.engine.control(), &mut sync);
+        }
+        self.engine.begin_sync(now, sync, log)
+    }
+
     /// Closes a worker's open request and returns the response. Unless the response only renews the lease, the caller sends it
     /// after the commit.
     pub(crate) fn finish_sync(
@@ -75,8 +89,16 @@ impl Core {
                 break;
             };
             let inputs = self.runs.worker_step_inputs(&self.engine, task);
+            let replay = runs::replay(&self.engine, task).transpose();
+            let replay = replay.map_err(|problem| self.engine.fail_unsendable(now, attempt, problem));
+            let added = replay.ok().and_then(|replay| {
+                let start_bytes = self.engine.add_start(now, attempt, inputs, &mut sync)?;
+                let (replay, replay_bytes) = replay.unzip();
+                sync.response.starts.last_mut()?.workflow = replay.map(Box::new);
+                Some(start_bytes + replay_bytes.unwrap_or(0))
+            });
             // Finding that the inputs are too large costs as much as building a full response.
-            bytes += self.engine.add_start(now, attempt, inputs, &mut sync).unwrap_or(RESPONSE_BYTES_MAX);
+            bytes += added.unwrap_or(RESPONSE_BYTES_MAX);
         }
         Some(sync)
     }

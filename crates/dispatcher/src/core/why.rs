@@ -21,6 +21,12 @@ impl Core {
         let (mut reason, mut remedy) = match task.state() {
             TaskState::Scheduled => self.why_scheduled(now, task),
             TaskState::Blocked => runs::why_gate(now, task).unwrap_or_else(|| self.why_blocked(task)),
+            TaskState::Queued
+                if task.spec.rules().workflow
+                    && let Some(reason) = self.why_kind_paused(now, &task.spec.kind) =>
+            {
+                reason
+            }
             TaskState::Queued | TaskState::Running | TaskState::Cancelling if task.run.is_some() => {
                 self.runs.why_run(&self.engine, now, task, |step| self.why(now, step, suspended).reason)
             }

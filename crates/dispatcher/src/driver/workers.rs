@@ -82,7 +82,7 @@ impl Driver {
             return drop(reply.send(Err(not_leading(&self.parts.node))));
         }
         let (name, log) = (sync.id.name.clone(), self.log_state(now));
-        let rejected = match self.core.engine.begin_sync(now, *sync, log) {
+        let rejected = match self.core.begin_sync(now, *sync, log) {
             Ok(()) => self.syncs.insert(name, reply).map(|earlier| (earlier, superseded())),
             Err(error) => Some((reply, error)),
         };

@@ -19,7 +19,10 @@ use crate::event::Restore;
 
 /// Returns true if an archived task can be retried: it is a worker task, and did not fail because its payload was lost.
 pub fn is_restorable(task: &TaskView) -> bool {
-    task.spec.rules().worker && task.last_end().and_then(EndCause::of) != Some(EndCause::PayloadMissing)
+    let rules = task.spec.rules();
+    rules.worker
+        && !rules.workflow
+        && task.last_end().and_then(EndCause::of) != Some(EndCause::PayloadMissing)
 }
 
 /// Returns the digest of an archived task's failure group, if it is in one.

@@ -19,7 +19,7 @@ const EXEC: &str = "exec";
 const NAME_BYTES_MAX: usize = 120;
 
 /// The priority of a cleanup that specifies none. It is the highest, so that a backlog does not leave a setup in effect.
-const CLEANUP_PRIORITY: i32 = 100;
+pub const CLEANUP_PRIORITY: i32 = 100;
 
 impl Run {
     /// Builds the task for one item of a prepared step. `run` is the run's own task, and `round` the number of its retries.

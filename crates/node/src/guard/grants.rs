@@ -1,12 +1,16 @@
 //! Checks the syncs and queries of callers that act under a grant instead of a role.
 
+use std::cell::LazyCell;
+
 use access::{Patterns, Role};
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::archive::{Grouping, TrendQuery};
 use proto::bulk::{BulkAction, BulkOrder};
 use proto::job::JobName;
+use proto::permit::Permit;
 use proto::task::TaskSpec;
-use proto::worker::RelayReport;
+use proto::worker::{RelayReport, WorkerEnd};
+use task_spec::authorize;
 
 use super::rights::Rights;
 
@@ -38,6 +42,21 @@ pub(super) fn limit_relay(rights: &Rights, who: &str, relay: &mut RelayReport) -
         relay.kinds.retain(|kind| rights.grants.submit.matches(kind));
     }
     Ok(())
+}
+
+/// Replaces each decision that has a step which the worker could not submit itself. A denial fails only that attempt, because
+/// the request also renews the worker's lease.
+pub(super) fn check_decisions(permit: impl FnOnce() -> Permit, ends: &mut [WorkerEnd]) {
+    let permit = LazyCell::new(permit);
+    for decided in ends.iter_mut().filter_map(|end| end.decided.as_deref_mut()) {
+        let denial = decided.iter().flat_map(|decision| decision.tasks()).find_map(|(name, task)| {
+            let error = authorize::task(&permit, task).err()?;
+            Some(format!("step {}: {}", text::excerpt(name, QUOTED_BYTES_MAX), error.message))
+        });
+        if let Some(denial) = denial {
+            *decided = Err(denial);
+        }
+    }
 }
 
 /// Returns the job of a run or of one of its steps.

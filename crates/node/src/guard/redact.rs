@@ -246,6 +246,12 @@ pub(super) fn why(why: &mut Why, mut task: TaskView, caller: Viewer<'_>) {
     if caller.reads(&task.spec) {
         return;
     }
+    // The explanation of a workflow can quote the error of its decision.
+    if task.spec.rules().workflow && matches!(why.state, TaskState::Running | TaskState::Cancelling) {
+        let progress = task.progress.as_ref().and_then(|it| it.message.as_ref());
+        why.reason =
+            format!("{}{} {HIDDEN}", why.state, progress.map(|it| format!(": {it}")).unwrap_or_default());
+    }
     // The note of a run or step can quote items, results and the messages of other tasks.
     if task.note.is_some() && (job::is_run(&task.spec) || task.spec.rules().step.is_some()) {
         why.reason = format!("{} {HIDDEN}", why.state);

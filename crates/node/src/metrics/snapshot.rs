@@ -252,6 +252,11 @@ fn of_leader(led: &Gauges, absent: &[AbsentNode]) -> Vec<Gauge> {
             "Number of queued tasks that no available node can run",
             Some(number(led.tasks_without_node)),
         ),
+        one(
+            "workflows_suspended",
+            "Number of workflows whose decisions keep failing",
+            Some(number(led.suspended_workflows)),
+        ),
         one("log_live_bytes", "Size of the live records in the task log", Some(number(led.log.live_bytes))),
         one("log_budget_bytes", "Maximum size of the task log", Some(number(led.log.budget_bytes))),
         by("nodes", "Number of nodes in the cluster", "state", nodes),

@@ -11,7 +11,7 @@ use clock::Instant;
 use placement::Now;
 use proto::TaskId;
 use proto::finding::{Finding, finding};
-use proto::task::{Limit, TaskState};
+use proto::task::{Limit, TaskSpec, TaskState};
 use proto::worker::RESULT_BYTES_MAX;
 use task_store::{Account, Task, TaskEvent};
 
@@ -46,6 +46,8 @@ pub(crate) struct Backpressure {
     /// The keys under which held tasks wait in the queue.
     holds: BTreeSet<String>,
     exempt: BTreeSet<TaskId>,
+    /// The unfinished tasks that their controller has exempted.
+    unheld: BTreeSet<TaskId>,
     next_search: Instant,
 }
 
@@ -60,8 +62,15 @@ struct Demand {
 impl Engine {
     /// Returns the reason for holding a task, and the account of the tasks that it waits for.
     fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
+        if task.is_decision() && self.is_first_of_run(task) {
+            let own = Account::in_log(&task.spec);
+            if self.is_crowded_by(self.db.balance(own).pinned_bytes) {
+                return Some((Cause::Results, own));
+            }
+        }
         // A cleanup must not wait for other work. Its run frees space once it has finished.
-        let space = self.space().filter(|_| !task.is_cleanup())?;
+        let space =
+            self.space().filter(|_| !task.is_cleanup() && !self.backpressure.unheld.contains(&task.id()))?;
         let own = || Account::in_log(&task.spec);
         if space.used > space.budget
             && task.attempt_count == 0
@@ -73,6 +82,10 @@ impl Engine {
         if task.spec.rules().on_failure_kind.is_none() {
             self.db.expected_result_bytes(task)?;
         }
+        // The search for blockers cannot cover all workflows, so a few of their steps always run.
+        if task.is_in_workflow() && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE {
+            return None;
+        }
         let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
         accounts.find(|account| self.has_excess_results(*account)).map(|account| (Cause::Results, account))
     }
@@ -80,6 +93,33 @@ impl Engine {
     /// Returns true if a task may start, or a run may create its first step, although the log has no space for it.
     pub fn is_exempt(&self, id: TaskId) -> bool {
         self.backpressure.exempt.contains(&id)
+    }
+
+    /// Returns true if a workflow has to wait for others to finish before it creates its first task, `decision`.
+    pub fn defers_workflow(&self, decision: &TaskSpec) -> bool {
+        let account = self.db.balance(Account::in_log(decision));
+        self.is_crowded_by(account.pinned_bytes + account.open_bytes)
+    }
+
+    /// Returns true if no further workflow may begin in an account whose workflows have grown by `bytes`.
+    fn is_crowded_by(&self, bytes: u64) -> bool {
+        self.space().is_some_and(|space| space.is_beyond(2) && bytes > space.reserve / EXEMPT_SHARE)
+    }
+
+    fn is_first_of_run(&self, task: &Task) -> bool {
+        self.db
+            .run_of(task)
+            .and_then(|run| self.db.steps_of(run).next())
+            .is_some_and(|it| it.id() == task.id())
+    }
+
+    pub(super) fn never_hold(&mut self, id: TaskId) {
+        self.backpressure.unheld.insert(id);
+    }
+
+    /// Returns true if a new task would exceed the limit of the queue, or could be held for the results of its account.
+    pub fn is_congested(&self, spec: &TaskSpec) -> bool {
+        self.check_queue(spec, 1).is_err() || self.has_excess_results(Account::in_log(spec))
     }
 
     fn has_excess_results(&self, id: Account) -> bool {
@@ -114,6 +154,7 @@ impl Engine {
     /// Checks the held tasks again, and exempts those without which no space would be freed.
     pub(super) fn review_holds(&mut self, now: Now) {
         self.recheck_holds();
+        self.backpressure.unheld.retain(|id| self.db.get(*id).is_some_and(|task| !task.state().is_final()));
         let Some(space) = self.space().filter(|_| now.at >= self.backpressure.next_search) else { return };
         let (mut demands, mut visits) = (BTreeMap::new(), 0);
         for (account, results) in self.db.pinned_results() {

@@ -62,13 +62,15 @@ impl Engine {
     /// Cancels a run together with its running cleanups, and prevents further ones.
     ///
     /// # Errors
-    /// The task is not a run of a job, or there is one of the errors of [`cancel`](Self::cancel).
+    /// The task is not a run of a job or a workflow, or there is one of the errors of [`cancel`](Self::cancel).
     pub fn cancel_without_cleanup(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
         self.require(level::FOURTH, level::RUN_OPTIONS_ARE)?;
         let task = self.db.find(prefix)?;
         let id = task.id();
-        if task.spec.rules().job.is_none() {
-            return Err(invalid(format!("task {id} is not a run of a job, so it has no cleanups to skip")));
+        if task.spec.rules().job.is_none() && !task.spec.rules().workflow {
+            return Err(invalid(format!(
+                "task {id} is not a run of a job or a workflow, so it has no cleanups to skip"
+            )));
         }
         self.cancel_task(now, id)?;
         if self.db.state_of(id) == Some(TaskState::Cancelling) {

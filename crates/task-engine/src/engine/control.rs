@@ -10,9 +10,10 @@ use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::{Job, JobName};
 use proto::task::{TaskSpec, TaskState};
+use proto::worker::TaskError;
 use rand::RngExt;
 use serde::Serialize;
-use task_store::{Database, Owner, RunRecord, Schedule, TaskEvent};
+use task_store::{Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
 use super::locks::concurrency_key;
@@ -58,6 +59,7 @@ impl Control<'_> {
             Annotation::Progress(progress) => db.note_progress(id, progress),
             Annotation::Round(record) => _ = db.change(id, |task| task.run = Some(Box::new(record))),
             Annotation::Result(result) => self.0.store_result(id, result),
+            Annotation::Error(error) => db.note_returned(id, error.map(Returned::error)),
             Annotation::Output(tail) => db.put_entry(Owner::Task(id), TAIL, &tail),
             Annotation::Triggered => {
                 db.change(id, |task| task.spec.origin.iter_mut().for_each(|it| it.triggered = true));
@@ -65,12 +67,21 @@ impl Control<'_> {
             Annotation::FailureHandled => db.clear_hook_due(id),
             Annotation::WriteFirst => db.write_first(id),
             Annotation::Retain(span) => db.hold(id, span),
+            Annotation::Unheld => self.0.never_hold(id),
         }
     }
 
     /// Stores a named value in the log.
     pub fn put_entry<T: Serialize + ?Sized>(&mut self, owner: Owner, name: &str, value: &T) {
         self.0.db.put_entry(owner, name, value);
+        if let Owner::Task(id) = owner {
+            self.0.db.charge(id);
+        }
+    }
+
+    /// Deletes a superseded decision of a workflow, once its end has been written.
+    pub fn discard(&mut self, id: TaskId) {
+        self.0.db.discard(id);
     }
 
     /// Deletes a named value. Returns false if it did not exist.
@@ -153,6 +164,8 @@ pub enum Annotation {
     Round(RunRecord),
     /// Stores the result of a run that is about to succeed. `None` is a result that is not available.
     Result(Option<String>),
+    /// Sets or clears the error of a workflow. It is committed with the next change of the task.
+    Error(Option<TaskError>),
     /// Stores the output that explains a run's failure.
     Output(String),
     /// Marks a schedule's task as manually triggered, so that it is no evidence that its tick has passed.
@@ -163,6 +176,8 @@ pub enum Annotation {
     WriteFirst,
     /// Protects the task from purging for this time.
     Retain(Duration),
+    /// Exempts a new task from backpressure, because its controller limits the number of such tasks.
+    Unheld,
 }
 
 impl Engine {

@@ -42,7 +42,7 @@ impl Engine {
     pub(super) fn is_locked(&self, task: &Task) -> bool {
         let schedule = self.origin_of(task).and_then(|origin| self.db.schedule(&origin.schedule));
         !task.spec.rules().limits.is_empty()
-            || unique_key(&task.spec).is_some()
+            || unique_key(&self.db.run_of(task).unwrap_or(task).spec).or(unique_key(&task.spec)).is_some()
             || schedule.is_some_and(|schedule| schedule.spec.overlap != Overlap::Allow)
             || self.db.run_of(task).is_some_and(|run| self.run_limits(run).iter().any(|it| it.max < u32::MAX))
     }
@@ -85,7 +85,10 @@ impl Engine {
 
     /// Returns the locks and limits of a whole run. Those of a task on all nodes apply to each node instead.
     pub(super) fn run_limits(&self, task: &Task) -> Vec<Limit> {
-        let Some(name) = &task.spec.rules().job else { return Vec::new() };
+        let rules = task.spec.rules();
+        let Some(name) = &rules.job else {
+            return if rules.workflow { rules.limits.clone() } else { Vec::new() };
+        };
         // The limit protects a resource, so the current definition applies. The run's own applies once the job has been removed.
         let max = match self.jobs.get(name) {
             Some((job, _)) => job.concurrency,
@@ -93,12 +96,13 @@ impl Engine {
         };
         let limit = Limit { key: concurrency_key(name), max: max.unwrap_or(u32::MAX) };
         let locks = task.run.iter().flat_map(|run| &run.locks).map(|key| Limit { key: key.clone(), max: 1 });
-        task.spec.rules().limits.iter().cloned().chain(locks).chain([limit]).collect()
+        rules.limits.iter().cloned().chain(locks).chain([limit]).collect()
     }
 
     /// Returns the keys of all locks that a run holds while it is active.
     pub fn run_keys(&self, task: &Task) -> Vec<String> {
-        self.run_limits(task).into_iter().map(|limit| limit.key).chain(schedule_lock_key(task)).collect()
+        let declared = self.run_limits(task).into_iter().map(|limit| limit.key);
+        declared.chain(schedule_lock_key(task)).chain(unique_lock_key(task)).collect()
     }
 
     /// Returns the first lock or limit that keeps a queued run from starting.
@@ -107,6 +111,11 @@ impl Engine {
             .cloned()
             .or_else(|| self.renamed_job_lock(task))
             .or_else(|| self.overlap_lock(task))
+            .or_else(|| self.unique_lock(task))
+            // The timeout of a workflow must not begin while none of its decisions can start.
+            .or_else(|| {
+                self.kind_exhausted(&task.spec.kind).filter(|it| it.max == 0 && task.spec.rules().workflow)
+            })
     }
 
     /// Makes the tasks and runs that wait for a lock check it again.

@@ -100,6 +100,11 @@ impl Engine {
         Some(Space { budget: log.budget_bytes, reserve: self.reserve_bytes, used })
     }
 
+    /// Returns true if the data that retention cannot reclaim exceeds the budget.
+    pub fn is_over_budget(&self) -> bool {
+        self.space().is_some_and(|space| space.used > space.budget)
+    }
+
     /// Returns the room that is left in the budget after a new task of `bytes`. Returns `None` if the task fits neither into the
     /// budget nor into its account's allowance.
     pub fn admit_bytes(&self, room: u64, spec: &TaskSpec, bytes: u64) -> Option<u64> {
@@ -170,8 +175,8 @@ impl Engine {
         let Some(space) = self.space().filter(|_| is_counted) else { return true };
         let pinned = |account: Balance| account.pinned_bytes + self.unwritten_result_bytes;
         let of_runs = self.account_of_needed_run(task).map_or(0, |it| self.db.balance(it).pinned_bytes);
-        // Submissions may have taken the space since the attempt started.
-        let is_expected = task.expects_result_of(bytes)
+        // Submissions may have taken the space since the attempt started. A lost result fails a workflow, which has its own limit.
+        let is_expected = (task.expects_result_of(bytes) || task.is_in_workflow())
             && space.used <= space.budget.saturating_mul(2)
             && self.measured.is_some_and(|(log, _)| log.limit.is_none());
         is_expected || !space.plus(bytes as u64).is_beyond(3)

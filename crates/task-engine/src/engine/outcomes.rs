@@ -260,6 +260,10 @@ fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter
         }
         (_, AttemptEnd::Lost { .. }) => {
             (task.spared, task.lost) = (Spared::default(), task.lost + 1);
+            // A decision is retried without limit, so one that crashes its worker has to back off.
+            if task.suspends_workflow() {
+                return retry::after_failure(spec.retries, task.lost, 0, false, jitter);
+            }
             retry::after_loss(spec.retries, task.failed, task.lost, spec.on_lost)
         }
         _ if end.exit_code().is_some_and(|code| spec.rules().permanent_exit_codes.contains(&code)) => {

@@ -51,7 +51,7 @@ impl Engine {
         self.db.change_settings(change);
         self.quotas_changed();
         for kind in kinds {
-            self.queue.release(&kind_key(kind));
+            self.recheck_lock(&kind_key(kind));
         }
         self.dispatch_due = true;
     }

@@ -76,6 +76,10 @@ impl Engine {
                 ),
             ));
         }
+        if let Some(reason) = task.retry_refusal() {
+            let message = format!("cannot retry workflow {id}: {reason}; submit a new workflow");
+            return Err(ApiError::new(ApiErrorKind::Conflict, message));
+        }
         if let Some(dependency) = self.unmet_dependency(task).filter(|_| unmet == Unmet::Reject) {
             return Err(self.rejection(task, dependency));
         }
@@ -222,6 +226,7 @@ impl Engine {
         let can_run = |task: &&Task| {
             task.is_for_worker()
                 && task.spec.owner == root.spec.owner
+                && task.retry_refusal().is_none()
                 && self.unmet_dependency(task).is_none()
         };
         failed.filter(can_run).filter(needs_root).map(Task::id).collect()

@@ -1,5 +1,6 @@
 //! The results of finished tasks, for waiting clients and for dependents.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use coord::log::BodyRef;
@@ -10,8 +11,9 @@ use proto::runner::TAIL_BYTES_MAX;
 use proto::schedule::Origin;
 use proto::task::{AttemptEnd, TaskState, TaskView};
 use proto::worker::{RESULT_BYTES_MAX, ResultAccess, TaskError, TaskResult, Unavailable, WaitResponse};
+use proto::workflow::Decision;
 use proto::{TaskId, level};
-use task_store::{Owner, Returned, Task, TaskEvent};
+use task_store::{Database, Owner, Returned, Task, TaskEvent};
 
 use super::Engine;
 use super::operations::stamp;
@@ -26,6 +28,9 @@ const RESULT_BYTES: usize = 100;
 
 /// The name of a task's entry that contains its result, if that is too large for the record.
 const RESULT: &str = "result";
+
+/// The name of a decision's entry that contains its result, if that is too large for the record.
+const DECISION: &str = "decision";
 
 /// The name of a failed task's entry that contains the end of its output.
 pub(crate) const TAIL: &str = "tail";
@@ -76,7 +81,7 @@ impl Engine {
                 Some(Returned::Body(stored)) => body = Some(stored.clone()),
                 Some(Returned::Entry) => result.result = self.step_result(id).ok().flatten(),
                 Some(Returned::Discarded) => result.unavailable = Some(Unavailable::Expired),
-                Some(Returned::Error(_)) | None => {}
+                Some(Returned::Error(_) | Returned::Decision(_)) | None => {}
             },
         }
         let bytes = result_bytes(&result) + body.as_ref().map_or(0, |body| body.bytes() as usize);
@@ -133,7 +138,7 @@ impl Engine {
             Some(Returned::Discarded | Returned::Body(_)) => {
                 Err("the task log had no room for it; a retry of the run repeats that step".to_owned())
             }
-            Some(Returned::Error(_)) | None => Ok(None),
+            Some(Returned::Error(_) | Returned::Decision(_)) | None => Ok(None),
         }
     }
 
@@ -149,6 +154,24 @@ impl Engine {
             }
         };
         self.db.note_returned(id, Some(returned));
+    }
+
+    /// Returns the record of a decision, after storing a large one in an entry. A full log does not prevent this, because the
+    /// workflow could not finish otherwise.
+    pub(super) fn store_decision(&mut self, id: TaskId, decision: Decision) -> Returned {
+        if Database::entry_bytes(&decision) <= self.settings.payload_inline_max as u64 {
+            return Returned::Decision(Box::new(decision));
+        }
+        self.db.put_entry(Owner::Task(id), DECISION, &decision);
+        Returned::Entry
+    }
+
+    /// Returns the result of a successful decision.
+    pub fn decision_of<'a>(&self, task: &'a Task) -> Option<Cow<'a, Decision>> {
+        match task.returned.as_deref()? {
+            Returned::Decision(decision) => Some(Cow::Borrowed(decision)),
+            _ => self.db.entry(Owner::Task(task.id()), DECISION).map(Cow::Owned),
+        }
     }
 
     /// Handles the end of the output of the attempt that has just finished a task.
@@ -238,7 +261,7 @@ fn error_of(task: &Task) -> TaskError {
         && matches!(last, Some(AttemptEnd::TimedOut | AttemptEnd::NoProgress { .. }));
     let mut error = TaskError::default();
     match task.returned.as_deref() {
-        Some(Returned::Error(stored)) if is_raised => error.clone_from(stored),
+        Some(Returned::Error(stored)) if is_raised || task.run.is_some() => error.clone_from(stored),
         Some(Returned::Error(stored)) if is_timeout => {
             (error.message, error.traceback) = (why_finished(task).0, stored.traceback.clone());
         }

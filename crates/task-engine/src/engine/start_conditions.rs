@@ -130,7 +130,8 @@ impl Engine {
             for event in self.db.read_events(&mut self.cursor) {
                 if let TaskEvent::Finished(id, state) = *event {
                     self.waiting.completed(id, state);
-                    steps.extend(self.db.get(id).and_then(Task::step_of).map(|_| id));
+                    let step = self.db.get(id).and_then(Task::step_of);
+                    steps.extend(step.filter(|of| of.workflow.is_none()).map(|_| id));
                 }
             }
             steps.into_iter().for_each(|id| self.db.publish(TaskEvent::StepFinished(id)));

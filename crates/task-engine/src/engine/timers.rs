@@ -35,7 +35,7 @@ impl Engine {
     pub(super) fn enqueue(&mut self, now: Now, id: TaskId) {
         if let Some(run) = self.db.get(id).filter(|task| task.run.is_some()) {
             // A run needs no slot. The queue timeout of a task on all nodes applies to each node.
-            if run.spec.rules().job.is_some() {
+            if run.spec.rules().job.is_some() || run.spec.rules().workflow {
                 self.set_queue_deadline(now, id);
             }
             self.db.publish(TaskEvent::RunReady(id));

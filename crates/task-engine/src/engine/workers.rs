@@ -14,7 +14,7 @@
 //! **Invariant:** the absence of an attempt from a request proves nothing unless the worker is leaving, because the request may
 //! be an old one that was delayed.
 
-mod outcomes;
+pub(crate) mod outcomes;
 mod responses;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,14 +86,16 @@ impl Engine {
         }
     }
 
-    /// Returns true if a short delay of the request does not reduce throughput: it reports ends that no worker task depends on,
+    /// Returns true if a short delay of the request does not reduce throughput: it reports ends that no worker task or workflow depends on,
     /// and the worker's attempts and the queued tasks of its kinds together need at most half of its slots.
     pub fn can_postpone(&self, request: &SyncRequest) -> bool {
         let SyncRequest { kinds, slots, holding, ends, .. } = request;
         let queued = || kinds.iter().map(|kind| self.db.backlog_of(kind).queued).sum::<u64>();
         !ends.is_empty()
             && (holding.len() + ends.len()) as u64 + queued() <= u64::from(slots / 2)
-            && !ends.iter().any(|end| self.db.is_input(end.attempt.task))
+            && !ends.iter().map(|end| end.attempt.task).any(|id| {
+                self.db.is_input(id) || self.db.get(id).is_some_and(task_store::Task::is_in_workflow)
+            })
     }
 
     /// Handles a worker's request, and leaves it open. The caller responds once [`due_syncs`](Self::due_syncs) returns the worker.

@@ -146,7 +146,8 @@ impl Database {
     /// Returns the expected size of a task's result, in bytes: the maximum, until similar tasks have succeeded. Returns `None` if
     /// the task returns no result, or if no unfinished work needs it.
     pub fn expected_result_bytes(&self, task: &Task) -> Option<u32> {
-        self.consumer_of(task).filter(|_| task.is_for_worker() || task.step_of().is_some())?;
+        let has_result = (task.is_for_worker() || task.step_of().is_some()) && task.run.is_none();
+        self.consumer_of(task).filter(|_| has_result && !task.is_decision())?;
         let steps = self.accounts.expected.get(&Account::in_log(&task.spec));
         Some(steps.and_then(|steps| steps.get(step_name(task)).copied()).unwrap_or(RESULT_BYTES_MAX as u32))
     }
@@ -207,11 +208,11 @@ impl Database {
 
     /// Charges the finished inputs or steps of a task, after that task has been created, has finished or has been retried.
     pub(super) fn charge_inputs(&mut self, id: TaskId) {
-        let inputs = match self.tasks.get(id.as_u128()) {
-            Some(run) if run.run.is_some() => self.steps_of(run).map(Task::id).collect(),
-            Some(task) if task.is_for_worker() => self.with_joins(task).unwrap_or_default(),
-            _ => return,
-        };
+        let Some(task) = self.tasks.get(id.as_u128()) else { return };
+        let mut inputs = task.is_for_worker().then(|| self.with_joins(task)).flatten().unwrap_or_default();
+        if task.run.is_some() {
+            inputs.extend(self.steps_of(task).map(Task::id));
+        }
         for input in inputs {
             self.charge(input);
         }
@@ -228,6 +229,7 @@ fn is_retrying(task: &Task) -> bool {
         && task.attempt_count > 0
 }
 
+/// Returns the name that similar tasks of an account share. The names of a workflow's steps can be unique.
 fn step_name(task: &Task) -> &str {
-    task.step_of().map_or("", |of| &of.step)
+    task.step_of().map_or("", |of| if of.workflow.is_some() { &task.spec.kind } else { &of.step })
 }

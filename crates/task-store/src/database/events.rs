@@ -25,7 +25,7 @@ pub enum TaskEvent {
     RunReady(TaskId),
     /// A finished run was retried.
     RunRetried(TaskId),
-    /// The task of a step finished.
+    /// The task of a step finished, other than in a workflow.
     StepFinished(TaskId),
     /// Ticks of a schedule did not run on time.
     TicksMissed(Box<MissedTicks>),

@@ -50,7 +50,9 @@ impl Database {
         for (key, state) in news {
             let Some((record, bytes)) = state else {
                 // Any other state may have changed between two reads of the log.
-                let task = self.unlearn(key).filter(|task| task.state() == TaskState::Succeeded);
+                let task = self
+                    .unlearn(key)
+                    .filter(|task| task.state() == TaskState::Succeeded && !task.is_decision());
                 succeeded.extend(task.and_then(|task| Some((task.id, task.finished_ms?))));
                 continue;
             };
@@ -139,6 +141,7 @@ impl Database {
         self.tolerances.moved(&task, Some(task.state()), None);
         self.ages.moved(&task.spec.kind, Ages::key(&task), None);
         self.failures.remove(&task);
+        self.suspended.remove(&task);
         if let Some(ids) = self.by_state.get_mut(&task.state()) {
             ids.remove(&task.order);
         }

@@ -161,14 +161,9 @@ impl Database {
 
     /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
     fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
-        let task = self.take_out(id)?;
+        let task = self.bury(id)?;
         self.summarize(&task);
         self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));
-        self.finished.release(id);
-        self.dirty.remove(&id);
-        self.entries.remove_all(Owner::Task(id));
-        self.buried.push((id, task.revision + 1));
-        self.revision_first = self.revision_first.max(task.revision + 2);
         let account = Account::of(&task);
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));
         // An older state of this id, which a failed leader may have left, has to be replaced in any case.
@@ -194,6 +189,17 @@ impl Database {
             }
         }
         Some(*task)
+    }
+
+    /// Deletes the record and the entries of a finished task.
+    pub(super) fn bury(&mut self, id: TaskId) -> Option<Box<Task>> {
+        let task = self.take_out(id)?;
+        self.finished.release(id);
+        self.dirty.remove(&id);
+        self.entries.remove_all(Owner::Task(id));
+        self.buried.push((id, task.revision + 1));
+        self.revision_first = self.revision_first.max(task.revision + 2);
+        Some(task)
     }
 
     /// Stores the idempotency key of a task that is being forgotten, so that another submission with the same key is still

@@ -42,7 +42,7 @@ impl Database {
 
     /// Adds a task to the indices.
     pub(super) fn index(&mut self, task: Box<Task>) {
-        self.order_next = self.order_next.max(task.order + 1);
+        self.order_next = self.order_next.max(task.order.max(task.outcome_order) + 1);
         self.all.insert(task.order, task.id);
         self.by_state.entry(task.state()).or_default().insert(task.order, task.id);
         if let Some(key) = &task.spec.idempotency_key {
@@ -66,6 +66,7 @@ impl Database {
         self.tolerances.moved(&task, None, Some(task.state()));
         self.ages.moved(&task.spec.kind, None, Ages::key(&task));
         self.failures.update(&task);
+        self.suspended.update(&task);
         self.tasks.insert(task.id.as_u128(), task);
     }
 
@@ -114,6 +115,10 @@ impl Database {
                 self.finished.remove((at, id));
             }
             if task.finished_ms.is_some() {
+                if task.outcome_order == 0 && task.is_in_workflow() {
+                    task.outcome_order = self.order_next;
+                    self.order_next += 1;
+                }
                 self.finished.insert(task);
                 self.finished.release(id);
                 self.tally.count_ended(task);
@@ -122,6 +127,7 @@ impl Database {
         }
         self.ages.moved(&task.spec.kind, age, Ages::key(task));
         self.failures.update(task);
+        self.suspended.update(task);
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }

@@ -108,9 +108,9 @@ pub(super) struct Unarchived {
 }
 
 impl Unarchived {
-    /// Numbers and adds a task, unless it has a number or may still run.
+    /// Numbers and adds a task, unless it has a number, may still run or is a decision.
     pub(super) fn add(&mut self, task: &mut Task) {
-        if task.archive == 0 && purgeable(task).is_some() {
+        if needs_number(task) {
             self.remove(task);
             task.archive = self.next;
             self.next += 1;
@@ -180,6 +180,10 @@ impl Unarchived {
     }
 }
 
+fn needs_number(task: &Task) -> bool {
+    task.archive == 0 && purgeable(task).is_some() && !task.is_decision()
+}
+
 impl Database {
     /// Makes retention wait for the archive while the backlog is at most `bytes_max`. Requires level 3, and does nothing if it was
     /// called before.
@@ -201,9 +205,7 @@ impl Database {
         let finished = self.finished.sizes().filter_map(|((_, id), bytes)| Some((self.get(id)?, bytes)));
         let mut shares = Shares::default();
         let tasks: BTreeMap<_, _> = finished
-            .filter(|(task, _)| {
-                task.archive > progress.through || task.archive == 0 && purgeable(task).is_some()
-            })
+            .filter(|(task, _)| task.archive > progress.through || needs_number(task))
             .inspect(|(task, bytes)| shares.add(Account::of(task), *bytes as usize))
             .map(|(task, bytes)| ((task.archive, task.id), bytes))
             .collect();

@@ -21,7 +21,9 @@ impl UniqueTasks {
     pub(super) fn update(&mut self, task: &Task) {
         let Some(key) = key(&task.spec) else { return };
         // A task that has run may resume from a checkpoint and has used up retries, so it cannot stand in for a new one.
-        if matches!(task.state(), TaskState::Scheduled | TaskState::Queued) && task.has_not_run() {
+        // The same holds for a retried workflow and its recorded steps.
+        let is_fresh = || task.has_not_run() && !(task.run.is_some() && task.was_retried());
+        if matches!(task.state(), TaskState::Scheduled | TaskState::Queued) && is_fresh() {
             self.0.insert((key, task.order), task.id);
         } else {
             self.0.remove(&(key, task.order));

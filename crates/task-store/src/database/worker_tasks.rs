@@ -62,10 +62,14 @@ impl WorkerTasks {
         }
         let kind = &task.spec.kind;
         let mut backlog = self.backlog.get(kind).copied().unwrap_or_default();
-        if let Some(count) = from.and_then(|state| backlog.counter(state)) {
+        // A workflow that has started needs a worker only through its decisions.
+        let counts = |state: &TaskState| {
+            task.run.is_none() || !matches!(state, TaskState::Running | TaskState::Cancelling)
+        };
+        if let Some(count) = from.filter(counts).and_then(|state| backlog.counter(state)) {
             *count = count.saturating_sub(1);
         }
-        if let Some(count) = to.and_then(|state| backlog.counter(state)) {
+        if let Some(count) = to.filter(counts).and_then(|state| backlog.counter(state)) {
             *count += 1;
         }
         match self.backlog.get_mut(kind) {

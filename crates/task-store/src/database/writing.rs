@@ -27,9 +27,10 @@ impl Database {
         self.dirty.iter().copied().chain(self.buried.iter().map(|(id, _)| *id))
     }
 
-    /// Makes the next [`take_changes`](Self::take_changes) return the change of this task before all other changes.
+    /// Makes the next [`take_changes`](Self::take_changes) return the change of this task before all other changes, in the
+    /// order of these calls.
     pub fn write_first(&mut self, id: TaskId) {
-        self.first.insert(id);
+        self.first.push(id);
     }
 
     /// Returns the changes that have yet to be written to the log, and treats them as written. If the leader fails, possibly only
@@ -45,12 +46,12 @@ impl Database {
         }
         changes.extend(self.settings.take_changes());
         changes.extend(self.entries.take_new());
-        let first = std::mem::take(&mut self.first);
         let mut encoder = TaskEncoder::new(self.dirty.len());
-        let others = std::mem::take(&mut self.dirty).into_iter().filter(|id| !first.contains(id));
-        for id in first.iter().copied().chain(others) {
+        let (mut first, mut others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.dirty));
+        first.retain(|id| others.remove(id));
+        for id in first.into_iter().chain(others) {
             if let Some(task) = self.tasks.get_mut(id.as_u128()) {
-                if self.accounts.trims(task) {
+                if self.accounts.trims(task) || self.suspended.trims(task) {
                     task.trim();
                 }
                 let body = encoder.encode(task);

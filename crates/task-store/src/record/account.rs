@@ -31,13 +31,15 @@ impl Account {
 
     /// Returns the account for a task's space in the log, which is never stored. A held account starts no tasks, so it is narrower
     /// than a kind: one schedule or its backfills, the runs or the steps of one job, the hooks of one source, or one owner's tasks of one kind.
+    /// The steps of one owner's workflows of one kind share an account.
     pub fn in_log(spec: &TaskSpec) -> Self {
         let (rules, mut hasher) = (spec.rules(), DefaultHasher::new());
         let job = rules.job.as_ref().or_else(|| rules.step.as_ref()?.job.as_ref());
+        let kind = rules.step.as_ref().and_then(|of| of.workflow.as_deref()).unwrap_or(&spec.kind);
         match (&spec.origin, job) {
             (Some(origin), _) => (0_u8, origin.schedule.as_str(), origin.backfill).hash(&mut hasher),
             (None, Some(job)) => (1_u8, job.as_str()).hash(&mut hasher),
-            (None, None) => (2_u8, &spec.kind, &spec.owner).hash(&mut hasher),
+            (None, None) => (2_u8, kind, &spec.owner).hash(&mut hasher),
         }
         let hook_source = proto::hook::key(spec).map(|_| rules.keys.as_ref().map(|keys| &keys.fair));
         (rules.step.is_some(), hook_source).hash(&mut hasher);

@@ -2,6 +2,7 @@
 
 use coord::log::BodyRef;
 use proto::worker::TaskError;
+use proto::workflow::Decision;
 use serde::{Deserialize, Serialize};
 
 use super::Task;
@@ -35,6 +36,8 @@ pub enum Returned {
     Discarded,
     /// The error of the latest failed attempt.
     Error(TaskError),
+    /// The result of a workflow's decision, if it is small enough for the record. Requires level 4.
+    Decision(Box<Decision>),
 }
 
 impl Returned {
@@ -62,7 +65,7 @@ impl Returned {
         match self {
             Self::Result(text) => text.len(),
             Self::Body(body) => body.bytes() as usize,
-            Self::Entry | Self::Discarded => 0,
+            Self::Entry | Self::Discarded | Self::Decision(_) => 0,
             Self::Error(error) => {
                 let details = error.traceback.iter().chain(&error.log).map(String::len).sum::<usize>();
                 error.type_name.len() + error.message.len() + details

@@ -59,6 +59,15 @@ pub struct RunRecord {
     /// True if an operator has declared that the pending cleanups need not run.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub waives_cleanup: bool,
+    /// The steps that retries have removed from a workflow's history, by [`Task::order`], ascending.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<u64>,
+    /// The steps of a workflow whose late success a retry has accepted, by [`Task::order`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revived: Vec<u64>,
+    /// The reason why a finished workflow cannot be retried, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_refusal: Option<String>,
 }
 
 impl RunRecord {
@@ -77,6 +86,32 @@ impl Task {
     /// Returns true if the task undoes another step of its run.
     pub fn is_cleanup(&self) -> bool {
         self.step_of().is_some_and(|of| of.undoes.is_some())
+    }
+
+    /// Returns true if the task is a step, a cleanup or a decision of a workflow.
+    pub fn is_in_workflow(&self) -> bool {
+        self.step_of().is_some_and(|of| of.workflow.is_some())
+    }
+
+    /// Returns true if the task decides the next steps of a workflow.
+    pub fn is_decision(&self) -> bool {
+        self.step_of().is_some_and(|of| of.workflow.is_some() && of.step.is_empty())
+    }
+
+    /// Returns true if the task is a decision that keeps failing. One lost attempt is usually not the fault of the code.
+    pub fn suspends_workflow(&self) -> bool {
+        (self.failed > 0 || self.lost > 1) && !self.state().is_final() && self.is_decision()
+    }
+
+    /// Returns the position of the first outcome of a workflow's task, in the same sequence as [`order`](Self::order). Unlike a
+    /// time, it is unique and never goes back.
+    pub const fn outcome_order(&self) -> u64 {
+        self.outcome_order
+    }
+
+    /// Returns the reason why a finished workflow cannot be retried, if there is one.
+    pub fn retry_refusal(&self) -> Option<&str> {
+        self.run.as_ref()?.retry_refusal.as_deref()
     }
 
     /// Returns the event that the task waits for, if it is a sleep or waits for a signal.

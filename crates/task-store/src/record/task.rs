@@ -106,6 +106,9 @@ pub struct Task {
     /// Position of the task's outcome in the order of archiving. Zero until a leader with an archive has seen that outcome.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub(crate) archive: u64,
+    /// See [`outcome_order`](Self::outcome_order). Zero for other tasks.
+    #[serde(default, skip_serializing_if = "compact::is_default")]
+    pub(crate) outcome_order: u64,
     /// Progress that the running attempt has reported. It is kept in memory only.
     #[serde(skip)]
     pub(crate) progress: Option<Box<progress::Progress>>,
@@ -151,6 +154,7 @@ impl Task {
             reopened: false,
             retried_ms: 0,
             archive: 0,
+            outcome_order: 0,
             progress: None,
             held_until_ms: 0,
             charge: Charge::default(),

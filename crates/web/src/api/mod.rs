@@ -4,6 +4,7 @@
 mod audit;
 mod cluster;
 mod config;
+mod decisions;
 #[cfg(test)]
 mod document;
 mod events;

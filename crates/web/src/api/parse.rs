@@ -108,6 +108,19 @@ pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> 
     Ok(check(&submission.spec, json).map(|()| submission))
 }
 
+/// Reads the task of a workflow's step.
+pub(super) fn step(json: &RawValue) -> Answer<TaskSpec> {
+    let fields = fields(json)?;
+    if fields.contains_key("id") {
+        return Err(Problem::invalid("cannot use an ID in a step"));
+    }
+    let (mut document, _) = document(fields)?;
+    if !document.take_after().is_empty() {
+        return Err(Problem::invalid("cannot use after in a step"));
+    }
+    Ok(document.into_spec())
+}
+
 /// Reads a schedule, whose task has the same forms as a submitted one.
 pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
     let mut outer = fields(json)?;

@@ -12,9 +12,10 @@ use proto::worker::{
     ResultAccess, SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse, TaskResult, WAIT_MS_MAX,
     WAIT_TASKS_MAX, WaitRequest, WaitResponse, WorkerList, WorkerStart,
 };
+use proto::workflow::Replay;
 use serde::Serialize;
 
-use super::READ_WITHIN;
+use super::{READ_WITHIN, decisions};
 use crate::activity::Poller;
 use crate::problem::{Answer, Problem};
 use crate::read::{Named, Unread};
@@ -65,14 +66,17 @@ async fn sync(
     let id: Incarnation =
         id.parse().map_err(|_| Problem::invalid("invalid session ID: expected 32 hexadecimal digits"))?;
     site.admit(Poller::Worker)?;
-    let (request, reservation) = body.tolerant(SyncRequest::check).await?;
+    let check = |request: &mut SyncRequest| request.check().map(|()| decisions::parse_all(&mut request.ends));
+    let (request, reservation) = body.tolerant(check).await?;
     // A request that only waits must not delay the large requests of its caller.
     let _reservation = (!request.ends.is_empty() || !request.reports.is_empty()).then_some(reservation);
     let within = READ_WITHIN + Duration::from_millis(request.wait_ms.min(SYNC_WAIT_MS_MAX));
     let session = Session { id, principal: None };
     let response = visitor.ask(within, rpc!(worker_sync(session, request)));
     let response: SyncResponse = response.await?;
-    let start_bytes = |start: &WorkerStart| start.payload.len() + result_bytes(&start.inputs);
+    let start_bytes = |start: &WorkerStart| {
+        start.payload.len() + result_bytes(&start.inputs) + start.workflow.as_deref().map_or(0, replay_bytes)
+    };
     respond(response.starts.iter().map(start_bytes).sum(), response).await
 }
 
@@ -90,7 +94,7 @@ async fn sync(
 ))]
 async fn wait(visitor: Visitor, Extension(site): Extension<Site>, body: Unread) -> Answer<Response> {
     site.admit(Poller::Waiter)?;
-    let check = |request: &WaitRequest| match request.ids.len() {
+    let check = |request: &mut WaitRequest| match request.ids.len() {
         count if count > WAIT_TASKS_MAX => Err(format!("too many tasks ({count}, maximum {WAIT_TASKS_MAX})")),
         _ => Ok(()),
     };
@@ -107,6 +111,11 @@ fn result_bytes(tasks: &[TaskResult]) -> usize {
         .iter()
         .filter_map(|task| task.result.as_ref().or_else(|| task.error.as_ref()?.traceback.as_ref()));
     texts.map(String::len).sum()
+}
+
+fn replay_bytes(replay: &Replay) -> usize {
+    let steps = replay.steps.iter().flat_map(|step| step.result.iter().chain([&step.name, &step.kind]));
+    steps.chain(replay.values.values()).map(String::len).sum()
 }
 
 /// Serializes a response that contains `bytes` of text. A large one would block a thread that the node needs for its lease.

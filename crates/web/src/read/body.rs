@@ -113,22 +113,22 @@ impl Unread {
         .await
     }
 
-    /// Reads the body as JSON in a single pass that ignores unknown fields, and validates it with `check`. The handler decides
+    /// Reads the body as JSON in a single pass that ignores unknown fields, and validates or completes it with `check`. The handler decides
     /// how long to keep the reservation.
     ///
     /// # Errors
     /// The body is too large, late or invalid, or the node is busy.
     pub(crate) async fn tolerant<T: DeserializeOwned + Send + 'static>(
         self,
-        check: fn(&T) -> Result<(), String>,
+        check: fn(&mut T) -> Result<(), String>,
     ) -> Answer<(T, Reservation)> {
         let Self { body, is_json, bytes_max, caller, budget, .. } = self;
         let (bytes, reservation) = receive(body, bytes_max, &budget, &caller).await?;
         let parse = move || -> Answer<T> {
             check_type(is_json, &bytes)?;
-            let value = serde_json::from_slice(without_mark(&bytes))
+            let mut value = serde_json::from_slice(without_mark(&bytes))
                 .map_err(|error| Problem::invalid(format!("invalid request body: {error}")))?;
-            check(&value).map_err(Problem::invalid)?;
+            check(&mut value).map_err(Problem::invalid)?;
             Ok(value)
         };
         let (parsed, reservation) = budget.parse(reservation, parse).await?;

@@ -157,6 +157,7 @@ where
             ApiRequest::WorkerSync { session, request, .. } => {
                 if role < Role::Operator {
                     grants::check_work(&rights.grants.work, self.who(), &request.kinds)?;
+                    grants::check_decisions(|| self.permit(rights), &mut request.ends);
                 }
                 // An open node does not authenticate, so its idea of the caller depends on the route of each request.
                 let is_open = *self.gate.mode() == Mode::Open;

@@ -32,7 +32,7 @@ impl Engine {
     }
 
     /// Returns the task of an end, unless the end is irrelevant: repeated, or not from the session that was given the attempt.
-    fn task_of_end(&self, id: &WorkerId, end: &WorkerEnd) -> Option<&Task> {
+    pub fn task_of_end(&self, id: &WorkerId, end: &WorkerEnd) -> Option<&Task> {
         let task = self.db.get(end.attempt.task)?;
         let attempt = task.attempt(end.attempt.number)?;
         let counts = match &attempt.end {
@@ -58,6 +58,10 @@ impl Engine {
         let returned = match end.outcome {
             // The first success wins.
             _ if is_decided => None,
+            WorkerOutcome::Succeeded if task.is_decision() => {
+                let decision = end.decided.take().and_then(|decided| decided.ok());
+                Some(decision.map(|decision| self.store_decision(attempt.task, decision)))
+            }
             WorkerOutcome::Succeeded => match end.result.take() {
                 Some(text) => {
                     if !self.admit_result(now, sync, attempt, text) {
@@ -92,8 +96,9 @@ impl Engine {
         self.db.note_start(attempt, end.started_ms);
         let delay_ms = end.retry_after_ms.map(|ms| ms.min(Rules::DELAY_MS_MAX));
         self.attempts.set_retry_after(attempt, delay_ms);
-        let message = || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), summary);
-        let detail = end.error.as_ref().map(summary);
+        let message =
+            || end.error.as_ref().map_or_else(|| "no reason was reported".to_owned(), error_summary);
+        let detail = end.error.as_ref().map(error_summary);
         let (outcome, budget) = match end.outcome {
             WorkerOutcome::Succeeded => (AttemptEnd::Exited { code: 0 }, Budget::Counts),
             WorkerOutcome::Failed if end.snoozed => (EndCause::Snoozed.to_end(None), Budget::Snoozed),
@@ -180,7 +185,8 @@ fn fail_if_too_large(end: &mut WorkerEnd) {
     }
 }
 
-fn summary(error: &TaskError) -> String {
+/// Returns the type and the first line of the message of an error.
+pub fn error_summary(error: &TaskError) -> String {
     let parts = [&error.type_name, &error.message].map(|part| part.lines().next().unwrap_or_default());
     let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     one_line(&parts.join(": "))

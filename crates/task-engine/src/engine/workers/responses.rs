@@ -123,10 +123,13 @@ impl Engine {
         if let Some(retried) = failed.filter(|failed| !failed.state().is_failure()) {
             return Err(format!("the failed task {} has been retried", retried.id()));
         }
-        let source = failed.unwrap_or(task);
+        let workflow = self.db.run_of(task).filter(|_| task.is_decision());
+        let source = failed.or(workflow).unwrap_or(task);
         let mut bodies: Vec<_> = source.body.iter().map(|body| (None, body.clone())).collect();
         let mut bytes = inputs.iter().map(result_bytes).sum();
-        for (index, input) in self.db.inputs(task).ok_or_else(too_many)?.into_iter().enumerate() {
+        for (index, input) in
+            self.db.inputs(workflow.unwrap_or(task)).ok_or_else(too_many)?.into_iter().enumerate()
+        {
             let is_own = self.db.get(input).is_some_and(|input| input.spec.owner == task.spec.owner);
             let found = self.result_of(input, if is_own { &ResultAccess::All } else { &ResultAccess::None });
             bytes += found.bytes;

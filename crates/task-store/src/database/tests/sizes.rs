@@ -61,6 +61,7 @@ fn stuffed(n: u64) -> Task {
         retried_ms: u64::MAX,
         acknowledged: None,
         archive: u64::MAX,
+        outcome_order: u64::MAX / 2,
         hook_due: true,
         progress: None,
         charge: Default::default(),

@@ -10,6 +10,7 @@ mod gates;
 mod notifications;
 mod runs;
 mod teams;
+mod workflows;
 mod workspaces;
 
 /// Returns the words of the table row whose first cell is `name`.

@@ -130,7 +130,7 @@ impl Leader {
             bodies: BTreeMap::new(),
             rejected: Default::default(),
         };
-        self.core.engine.begin_sync(self.now(), sync, self.log_state)
+        self.core.begin_sync(self.now(), sync, self.log_state)
     }
 
     /// Returns the response to the worker's open request, if it is due. The worker does not see it.
@@ -205,6 +205,6 @@ fn now(ms: u64) -> Now {
 
 fn recover(settings: Settings, db: Database, now: Now) -> Core {
     let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::from_secs(1));
-    let (rng, fresh) = (StdRng::seed_from_u64(1), Duration::from_secs(3));
+    let (rng, fresh) = (StdRng::seed_from_u64(settings.token.epoch.0), Duration::from_secs(3));
     Core::recover(settings, db, fence, fresh, rng, now, &Progress::default())
 }

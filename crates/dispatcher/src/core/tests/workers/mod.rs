@@ -6,6 +6,7 @@ mod fixture;
 mod full_log;
 mod incidents;
 mod results;
+mod workflows;
 
 use attempts::attempt_id;
 use proto::api::{ApiErrorKind, Submitted};

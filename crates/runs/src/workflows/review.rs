@@ -1,0 +1,164 @@
+//! Validates the decisions that workers report. A stored decision is therefore always valid.
+
+use std::collections::BTreeMap;
+
+use proto::gate::check_name;
+use proto::job::PAYLOAD_BYTES_MAX;
+use proto::task::{Rules, TaskSpec};
+use proto::worker::{TaskError, WorkerEnd, WorkerOutcome};
+use proto::workflow::{Continuation, Decision, STEPS_MAX, VALUE_BYTES_MAX, Work};
+use task_engine::{Control, Engine, WorkerSync, check_record_size};
+use task_store::{Owner, Task};
+
+use super::history::{FIRST_ERROR, History};
+use super::tasks::BACKOFF_MS_MAX;
+
+/// Turns the invalid decisions in a worker's request into failed attempts. Call this before the engine handles the request.
+pub fn review_decisions(engine: &mut Control<'_>, sync: &mut WorkerSync) {
+    for end in &mut sync.request.ends {
+        let is_in_workflow = engine.db().get(end.attempt.task).is_some_and(Task::is_in_workflow);
+        let Some(task) = is_in_workflow.then(|| engine.task_of_end(&sync.id, end)).flatten() else {
+            continue;
+        };
+        if task.is_decision() {
+            review(engine, task, end);
+        } else if end.outcome == WorkerOutcome::Succeeded && task.state().is_final() && !task.has_succeeded()
+        {
+            // The late result replaces the error, which decisions may have seen.
+            let (id, error) = (task.id(), engine.error_of_step(task.id()).unwrap_or_default());
+            engine.put_entry(Owner::Task(id), FIRST_ERROR, &error);
+        }
+    }
+}
+
+fn review(engine: &Engine, task: &Task, end: &mut WorkerEnd) {
+    (end.result, end.snoozed, end.checkpoint) = (None, false, None);
+    end.retry_after_ms = end.retry_after_ms.map(|ms| ms.min(BACKOFF_MS_MAX));
+    if end.outcome != WorkerOutcome::Succeeded {
+        return;
+    }
+    let history = engine.db().run_of(task).and_then(|run| History::load(engine, run));
+    let checked = match (end.decided.as_deref(), history) {
+        (Some(Ok(decision)), Some(history)) => check(engine, &history, task, decision),
+        (Some(Err(problem)), _) => Err(problem.clone()),
+        _ => Err(format!(
+            "the worker returned no decision; define {} as a workflow in its code",
+            task.spec.kind
+        )),
+    };
+    if let Err(problem) = checked {
+        let mut error = TaskError::default();
+        error.message = format!("invalid decision: {problem}");
+        (end.outcome, end.error, end.decided) = (WorkerOutcome::Failed, Some(error), None);
+        (end.permanent, end.retry_after_ms) = (false, None);
+    }
+}
+
+fn check(engine: &Engine, history: &History<'_>, decider: &Task, decision: &Decision) -> Result<(), String> {
+    if decision.registers.cleanups.len() > STEPS_MAX {
+        return Err(proto::workflow::too_many_steps());
+    }
+    let added = check_names(history, decision)?;
+    if let Some((name, value)) = decision.registers.values.iter().find(|(_, it)| it.len() > VALUE_BYTES_MAX) {
+        return Err(format!("value {name} is too large ({} bytes, maximum {VALUE_BYTES_MAX})", value.len()));
+    }
+    for (name, task) in decision.tasks() {
+        check_task(engine, history.run, task).map_err(|problem| format!("step {name}: {problem}"))?;
+    }
+    for step in &decision.steps {
+        if let Work::Gate(gate) = &step.work
+            && gate.wait_ms.map_or(gate.signal.is_none(), |ms| ms > Rules::DELAY_MS_MAX)
+        {
+            return Err(format!("step {}: the duration is out of range: expected up to 10 years", step.name));
+        }
+    }
+    let (Continuation::Any(names) | Continuation::All(names)) = &decision.then else { return Ok(()) };
+    let is_step = |name: &String| history.step(name).is_some() || added.get(name.as_str()) == Some(&STEP);
+    if let Some(name) = names.iter().find(|name| !is_step(name)) {
+        return Err(format!("it waits for {:?}, which is not a step", text::excerpt(name, 128)));
+    }
+    let was_known = |name: &String| history.step(name).is_some_and(|step| step.precedes(decider));
+    let was_satisfied = match &decision.then {
+        Continuation::Any(_) => names.is_empty() || names.iter().any(was_known),
+        _ => names.iter().all(was_known),
+    };
+    if was_satisfied && added.is_empty() {
+        return Err(
+            "it adds nothing and waits for no unfinished step, so the workflow would not advance".to_owned()
+        );
+    }
+    Ok(())
+}
+
+const STEP: &str = "step";
+const VALUE: &str = "value";
+const CLEANUP: &str = "cleanup";
+
+/// Checks that each name has one role. Returns the new names with their roles.
+fn check_names<'a>(
+    history: &History<'_>,
+    decision: &'a Decision,
+) -> Result<BTreeMap<&'a str, &'static str>, String> {
+    let known = &history.registered;
+    let steps = history.steps.iter().map(|step| (step.name, STEP));
+    let values = known.values.keys().map(|name| (name.as_str(), VALUE));
+    let roles: BTreeMap<_, _> =
+        steps.chain(values).chain(known.cleanups.iter().map(|it| (it.name.as_str(), CLEANUP))).collect();
+    let steps = decision.steps.iter().map(|step| (&step.name, STEP));
+    let values = decision.registers.values.keys().map(|name| (name, VALUE));
+    let mut added = BTreeMap::new();
+    for (name, role) in
+        steps.chain(values).chain(decision.registers.cleanups.iter().map(|it| (&it.name, CLEANUP)))
+    {
+        check_name(name)?;
+        match roles.get(name.as_str()) {
+            Some(known) if *known == role => {}
+            Some(known) => return Err(format!("{role} {name} has the name of an earlier {known}")),
+            None if added.insert(name.as_str(), role).is_some() => {
+                return Err(format!("the name {name} is used twice"));
+            }
+            None => {}
+        }
+    }
+    Ok(added)
+}
+
+fn check_task(engine: &Engine, run: &Task, spec: &TaskSpec) -> Result<(), String> {
+    let rules = spec.rules();
+    if !rules.worker {
+        return Err("a step must be a worker task".to_owned());
+    }
+    let options = [
+        (spec.idempotency_key.is_some(), "an idempotency key"),
+        (
+            rules.keys.as_ref().is_some_and(|it| it.unique.is_some() || it.debounce_ms.is_some()),
+            "unique or debounce",
+        ),
+        (!rules.after.is_empty(), "after"),
+        (proto::job::is_run(spec), "workflow, job or all_nodes"),
+        (spec.origin.is_some(), "origin"),
+    ];
+    if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
+        return Err(format!("cannot use {option} in a step"));
+    }
+    let bytes = spec.payload.len();
+    if bytes > PAYLOAD_BYTES_MAX {
+        return Err(format!(
+            "the payload is too large ({bytes} bytes, maximum {PAYLOAD_BYTES_MAX}): pass a reference to the data"
+        ));
+    }
+    if let Some(limit) =
+        rules.limits.iter().find(|own| run.spec.rules().limits.iter().any(|it| it.key == own.key))
+    {
+        return Err(format!(
+            "it would wait forever for the lock or limit {:?}, which its workflow holds",
+            limit.key
+        ));
+    }
+    spec.check().map_err(|error| error.to_string())?;
+    engine
+        .check_runnable(spec)
+        .and_then(|()| check_record_size(spec, bytes))
+        .and_then(|()| engine.check_hook(spec))
+        .map_err(|error| error.message)
+}

@@ -1,0 +1,71 @@
+//! The tasks that a workflow creates.
+
+use proto::gate::{self, Gate};
+use proto::job::{StepOf, step_of};
+use proto::task::{QueueKeys, Retries, Rules, TaskSpec};
+use proto::workflow::{Cleanup, NewStep, Work};
+
+use super::history::History;
+
+/// The longest delay before a failed decision is retried, in milliseconds.
+pub(super) const BACKOFF_MS_MAX: u64 = 60_000;
+
+/// Run timeout of a decision, in milliseconds. A replay only computes, so it takes longer only if it hangs.
+const DECISION_TIMEOUT_MS: u64 = 60_000;
+
+/// Maximum length of the default name of a step's task, in bytes.
+const NAME_BYTES_MAX: usize = 200;
+
+/// Returns the task of the next decision. It receives the payload and the inputs of the workflow when it starts.
+pub(super) fn decision(history: &History<'_>) -> TaskSpec {
+    let run = &history.run.spec;
+    let mut spec = TaskSpec::new(&run.kind, Vec::new());
+    spec.name = Some(format!("decision of {}", run.kind));
+    spec.retries = Retries { max: u32::MAX, backoff_ms_max: BACKOFF_MS_MAX, ..Retries::default() };
+    (spec.labels, spec.run_timeout_ms) = (run.labels.clone(), Some(DECISION_TIMEOUT_MS));
+    let keys = run.rules().keys.as_ref().and_then(|keys| keys.fair.clone()).map(|fair| {
+        let mut keys = Box::<QueueKeys>::default();
+        keys.fair = Some(fair);
+        keys
+    });
+    let placing = run.rules().placing.clone();
+    spec.rules = Some(Box::new(Rules { worker: true, keys, placing, ..Rules::default() }));
+    adopt(history, &mut spec, "");
+    spec
+}
+
+pub(super) fn step(history: &History<'_>, NewStep { name, work }: &NewStep) -> TaskSpec {
+    let (mut spec, gate) = match work {
+        Work::Task(task) => (TaskSpec::clone(task), None),
+        Work::Gate(Gate { signal, wait_ms, .. }) => {
+            let gate = gate::gate(signal.as_ref().map(|_| name.clone()), *wait_ms);
+            (gate::task(&gate), Some(Box::new(gate)))
+        }
+    };
+    adopt(history, &mut spec, name).gate = gate;
+    spec
+}
+
+pub(super) fn cleanup(history: &History<'_>, Cleanup { name, task, .. }: &Cleanup) -> TaskSpec {
+    let priority = if task.priority == 0 { jobs::CLEANUP_PRIORITY } else { task.priority };
+    let mut spec = TaskSpec { priority, ..task.clone() };
+    adopt(history, &mut spec, name).undoes = Some(history.run.spec.kind.clone());
+    spec
+}
+
+/// Makes a task the step `name` of a workflow, and returns its position.
+fn adopt<'a>(history: &History<'_>, spec: &'a mut TaskSpec, name: &str) -> &'a mut StepOf {
+    let run = &history.run.spec;
+    spec.name.get_or_insert_with(|| {
+        let mut name = format!("{}/{name}", run.kind);
+        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+        name
+    });
+    spec.owner.clone_from(&run.owner);
+    if spec.priority == 0 {
+        spec.priority = run.priority;
+    }
+    let mut of = step_of(history.run.id(), None, name.to_owned());
+    (of.round, of.workflow) = (history.record.round, Some(run.kind.as_str().into()));
+    spec.rules.get_or_insert_default().step.insert(Box::new(of))
+}

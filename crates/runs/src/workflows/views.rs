@@ -1,0 +1,226 @@
+//! Workflows as clients see them.
+
+use proto::api::{ApiError, ApiErrorKind};
+use proto::finding::{Finding, finding};
+use proto::job::{RunView, StepDependency, StepOutline, StepState, StepView};
+use proto::progress::Progress;
+use proto::task::{Condition, TaskState};
+use task_engine::{Engine, Now, Reason, last_end};
+use task_store::Task;
+
+use super::Workflows;
+use super::ending::{Ending, ending, failed_step};
+use super::history::{History, Step};
+use super::plan::cleanup_outcome;
+use super::throttle::Lane;
+use crate::gates::why_gate;
+use crate::views::{step_task, why_open_step};
+
+/// The end of the progress of a workflow whose decision keeps failing.
+const SUSPENDED: &str = "; suspended";
+
+/// Number of dependencies in one view, which keeps it within a frame.
+const DEPENDENCIES_MAX: usize = 10_000;
+
+/// Number of kinds with suspended workflows that the status names.
+const KINDS_MAX: usize = 8;
+
+/// Returns the number of finished steps, and the condition that needs attention. It contains no data of the workflow.
+pub(super) fn progress(history: &History<'_>) -> Progress {
+    let finished = history.steps.iter().filter(|step| step.outcome.is_some()).count();
+    let mut message = format!("{finished} of {}", text::plural(history.steps.len(), "step"));
+    message.extend(history.warning().map(|warning| format!(", {warning}")));
+    let mut open = history.steps.iter().filter(|step| step.outcome.is_none());
+    if suspending(history).is_some() {
+        message.push_str(SUSPENDED);
+    } else if let Some(name) = open.find_map(|step| step.task.gate()?.signal.as_ref()) {
+        message.push_str(&format!("; waiting for signal {name}"));
+    }
+    Progress::new(None, Some(&message))
+}
+
+pub(super) fn shows_suspension(run: &Task) -> bool {
+    run.progress().and_then(|it| it.message.as_ref()).is_some_and(|message| message.ends_with(SUSPENDED))
+}
+
+fn suspending<'a>(history: &History<'a>) -> Option<&'a Task> {
+    history.decider.filter(|task| task.suspends_workflow())
+}
+
+fn suspension(decider: &Task) -> String {
+    let attempts = text::plural((decider.failed as usize).saturating_add(decider.lost as usize), "attempt");
+    format!(
+        "the workflow is suspended after {attempts} to decide its next step; last result: {}",
+        last_end(decider)
+    )
+}
+
+/// Explains the state of a workflow. Returns `None` if the task is not a workflow that has started.
+pub(crate) fn why(
+    workflows: &Workflows,
+    engine: &Engine,
+    now: Now,
+    run: &Task,
+    why_step: impl FnOnce(&Task) -> String,
+) -> Option<Reason> {
+    let (workflow, history) = (workflows.active.get(&run.id())?, History::load(engine, run)?);
+    if let Some(decider) = suspending(&history) {
+        let hint = format!("correct the code and restart the workers; see taskd task show {}", decider.id());
+        return Some((suspension(decider), Some(hint)));
+    }
+    let lead = match ending(engine, &history) {
+        Some(Ending::Stopped) if history.record.is_timed_out => {
+            "the workflow exceeded its timeout and is being stopped".to_owned()
+        }
+        Some(Ending::Stopped) if run.state() == TaskState::Cancelling => {
+            "the workflow is being cancelled".to_owned()
+        }
+        Some(_) => "the workflow is finishing".to_owned(),
+        None => {
+            let finished = history.steps.iter().filter(|step| step.outcome.is_some()).count();
+            let warning = history.warning().map(|warning| format!(" ({warning})")).unwrap_or_default();
+            format!("{} finished{warning}", text::plural(finished, "step"))
+        }
+    };
+    let open = engine.db().unfinished_steps(run.id()).filter_map(|id| engine.db().get(id));
+    let rank = |task: &&Task| {
+        let needs_signal = task.gate().is_some_and(|gate| gate.signal.is_some());
+        (!workflow.awaited.tasks.contains(&task.id()), !needs_signal, task.order())
+    };
+    let (why, hint) = match (&workflow.parked, open.min_by_key(rank)) {
+        (Some(Lane::Quota(kind, _)), _) => {
+            (format!("the next step waits for the quota of kind {kind:?}"), "taskd quota list".to_owned())
+        }
+        (Some(Lane::Space(_)), _) => (
+            "the task log or the queue is full, so the workflow waits for others of its kind".to_owned(),
+            "taskd cluster status".to_owned(),
+        ),
+        (None, Some(task)) => {
+            let name = task.step_of().map_or("", |of| &of.step);
+            let subject = match task {
+                _ if task.is_decision() => "deciding the next step".to_owned(),
+                _ if task.is_cleanup() => format!("cleanup {name}"),
+                _ => format!("step {name}"),
+            };
+            let hint = why_gate(now, task).and_then(|(_, hint)| hint);
+            let why = why_open_step(task, why_step);
+            (format!("{subject}: {why}"), hint.unwrap_or_else(|| format!("taskd task why {}", task.id())))
+        }
+        (None, None) => return Some((lead, None)),
+    };
+    Some((format!("{lead}; {why}"), Some(hint)))
+}
+
+/// Reports the kinds that have suspended workflows. The errors are omitted, because every reader sees the status.
+pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
+    engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
+        let subject = if count == 1 { "workflow" } else { "workflows" };
+        let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
+        let hint = format!("see taskd task why {}", decider.step_of()?.run);
+        Some(finding(format!("{count} {subject} of kind {kind:?} {verb} code fails"), Some(hint), None))
+    })
+}
+
+/// Returns a workflow with its steps and cleanups. If a step is `selected`, the others list no tasks.
+pub(crate) fn workflow_view(
+    engine: &Engine,
+    run: &Task,
+    selected: Option<&str>,
+) -> Result<RunView, ApiError> {
+    let missing = |name: &str| {
+        ApiError::new(
+            ApiErrorKind::NotFound,
+            format!("run {} has no step {:?}", run.id(), text::excerpt(name, 128)),
+        )
+    };
+    let history = History::load(engine, run).ok_or_else(|| missing(""))?;
+    let mut finished = history.steps.clone();
+    finished.sort_by_key(|step| step.outcome.map_or(u64::MAX, |_| step.task.outcome_order()));
+    let edges_max = DEPENDENCIES_MAX / history.count().max(1);
+    let failed = failed_step(&history).map(|step| step.name);
+    let mut steps = Vec::new();
+    for step in &history.steps {
+        let known = finished.partition_point(|it| it.precedes(step.task));
+        let mut view = step_view(engine, step.name, &step.task.spec.kind, Some((step.task, step.outcome)));
+        view.step.after = dependencies(&finished[..known], edges_max, false);
+        view.failure_allowed = view.state == StepState::Failed
+            && Some(step.name) != failed
+            && (run.state() == TaskState::Succeeded || history.has_successor(step));
+        steps.push(view);
+    }
+    let mut after = dependencies(&finished, edges_max, true);
+    let has_succeeded = matches!(ending(engine, &history), Some(Ending::Succeeded(_)));
+    for cleanup in history.registered.cleanups.iter().rev() {
+        let task = history
+            .cleanups
+            .get(cleanup.name.as_str())
+            .map(|task| (*task, Some(cleanup_outcome(&history, task)).filter(|state| state.is_final())));
+        let mut view = step_view(engine, &cleanup.name, &cleanup.task.kind, task);
+        if task.is_none() && cleanup.only_on_failure && has_succeeded {
+            view.state = StepState::Skipped;
+        } else if task.is_none() && run.state().is_final() {
+            view.state = StepState::Cancelled;
+        }
+        let previous =
+            StepDependency { step: cleanup.name.clone(), on: Condition::Always, or_skipped: false };
+        (view.step.after, view.step.undoes) =
+            (std::mem::replace(&mut after, vec![previous]), Some(run.spec.kind.clone()));
+        steps.push(view);
+    }
+    if let Some(name) = selected {
+        steps.iter().find(|view| view.step.name == name).ok_or_else(|| missing(name))?;
+        steps.iter_mut().filter(|view| view.step.name != name).for_each(|view| view.tasks.clear());
+    }
+    let mut task = run.view(false);
+    task.note = task.note.or_else(|| suspending(&history).map(suspension));
+    Ok(RunView { task, params: Default::default(), round: history.record.round, steps })
+}
+
+/// Returns up to `max` of the `earlier` steps that no other one of them has followed. The code of a workflow declares no
+/// dependencies, so these are the ones that its timing suggests.
+fn dependencies(earlier: &[Step<'_>], max: usize, is_for_cleanup: bool) -> Vec<StepDependency> {
+    let Some(newest) = earlier.iter().map(|step| step.task).max_by_key(|task| task.order()) else {
+        return Vec::new();
+    };
+    let direct = &earlier[earlier.partition_point(|step| step.precedes(newest))..];
+    let dependency = |step: &Step<'_>| {
+        let has_succeeded = step.outcome == Some(TaskState::Succeeded) && !is_for_cleanup;
+        let on = if has_succeeded { Condition::Success } else { Condition::Always };
+        StepDependency { step: step.name.to_owned(), on, or_skipped: false }
+    };
+    direct.iter().take(max.max(1)).map(dependency).collect()
+}
+
+/// Describes a step without its dependencies. `task` is its task and outcome, if it has been created.
+fn step_view(engine: &Engine, name: &str, kind: &str, task: Option<(&Task, Option<TaskState>)>) -> StepView {
+    let state = match task.map(|(_, outcome)| outcome) {
+        None => StepState::Pending,
+        Some(None) => StepState::Running,
+        Some(Some(TaskState::Succeeded)) => StepState::Succeeded,
+        Some(Some(TaskState::Cancelled)) => StepState::Cancelled,
+        Some(Some(_)) => StepState::Failed,
+    };
+    let task = task.map(|(task, outcome)| step_task(engine, task, outcome));
+    StepView {
+        step: StepOutline {
+            name: name.to_owned(),
+            kind: kind.to_owned(),
+            after: Vec::new(),
+            for_each: false,
+            all_nodes: false,
+            undoes: None,
+            conditional: false,
+            allow_failure: false,
+        },
+        state,
+        total: task.is_some().into(),
+        running: (state == StepState::Running).into(),
+        succeeded: (state == StepState::Succeeded).into(),
+        failed: matches!(state, StepState::Failed | StepState::Cancelled).into(),
+        failure_allowed: false,
+        started_ms: task.as_ref().and_then(|task| task.started_ms),
+        finished_ms: task.as_ref().and_then(|task| task.finished_ms),
+        tasks: task.into_iter().collect(),
+        remaining_nodes: Vec::new(),
+    }
+}

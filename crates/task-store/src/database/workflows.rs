@@ -1,0 +1,61 @@
+//! The decisions of workflows: the index of those that keep failing, and the removal of superseded ones.
+
+use std::collections::BTreeMap;
+
+use proto::TaskId;
+
+use super::Database;
+use super::retention::purgeable;
+use crate::record::Task;
+
+/// Number of suspending decisions of each kind whose records keep their tracebacks and earlier attempts. One bug can suspend every
+/// workflow of a kind, and each retry writes the record again.
+const DETAILED_MAX: usize = 64;
+
+/// The decisions that suspend their workflows, by kind and order of submission.
+#[derive(Debug, Default)]
+pub(super) struct Suspended(BTreeMap<String, BTreeMap<u64, TaskId>>);
+
+impl Suspended {
+    /// Updates the index for a new or changed task.
+    pub(super) fn update(&mut self, task: &Task) {
+        if task.suspends_workflow() {
+            self.0.entry(task.spec.kind.clone()).or_default().insert(task.order, task.id);
+        } else {
+            self.remove(task);
+        }
+    }
+
+    pub(super) fn remove(&mut self, task: &Task) {
+        if let Some(decisions) = self.0.get_mut(&task.spec.kind)
+            && decisions.remove(&task.order).is_some()
+            && decisions.is_empty()
+        {
+            self.0.remove(&task.spec.kind);
+        }
+    }
+
+    /// Returns true if the task has to be trimmed before it is written.
+    pub(super) fn trims(&self, task: &Task) -> bool {
+        let decisions = task.suspends_workflow().then(|| self.0.get(&task.spec.kind)).flatten();
+        decisions.and_then(|it| it.keys().nth(DETAILED_MAX)).is_some_and(|first| task.order >= *first)
+    }
+}
+
+impl Database {
+    /// Returns each kind that has suspended workflows, with their number and the oldest of their decisions.
+    pub fn suspended_workflows(&self) -> impl Iterator<Item = (&str, u64, &Task)> {
+        self.suspended.0.iter().filter_map(|(kind, decisions)| {
+            Some((kind.as_str(), decisions.len() as u64, self.get(*decisions.values().next()?)?))
+        })
+    }
+
+    /// Deletes a finished decision without retaining its final state. Has no effect until its end has been written.
+    pub fn discard(&mut self, id: TaskId) {
+        if self.get(id).filter(|task| task.is_decision()).and_then(purgeable).is_some()
+            && !self.is_unwritten(id)
+        {
+            self.bury(id);
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Workflows over HTTP, under grants.
+
+use harness::until;
+use serde_json::{Value, json};
+
+use super::access::Caller;
+use crate::http::workers::token;
+use crate::support::{Cluster, SOON, free_addresses};
+
+struct Worker<'a> {
+    caller: Caller<'a>,
+    seq: u64,
+}
+
+impl Worker<'_> {
+    async fn sync(&mut self, ends: &[Value]) -> Value {
+        self.seq += 1;
+        let request = json!({
+            "seq": self.seq, "name": "w", "kinds": ["shop.order", "shop.charge"], "slots": 1, "ends": ends,
+            "wait_ms": if ends.is_empty() { 1_000 } else { 0 },
+        });
+        self.caller.post(&format!("/v1/workers/{:032x}/sync", 1), request, 200).await
+    }
+
+    /// Returns the next start. The leader repeats it until its end is reported.
+    async fn next(&mut self) -> Value {
+        for _ in 0..60 {
+            if let Some(start) = self.sync(&[]).await["starts"].get(0) {
+                return start.clone();
+            }
+        }
+        panic!("no attempt was assigned");
+    }
+
+    async fn succeed(&mut self, start: &Value, mut end: Value) {
+        (end["attempt"], end["outcome"]) = (start["attempt"].clone(), json!("succeeded"));
+        assert_eq!(self.sync(&[end]).await["acknowledged"][0], start["attempt"]);
+    }
+}
+
+#[tokio::test]
+async fn the_worker_needs_a_grant_for_each_step_and_only_the_owner_controls_the_workflow() {
+    let (app, other, worker, reader) = tokio::join!(
+        token(&["app", "--submit", "shop.order"]),
+        token(&["other", "--submit", "shop.*"]),
+        token(&["worker", "--work", "shop.*", "--submit", "shop.charge"]),
+        token(&["reader"]),
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let (access, address) = (dir.path().join("access.toml"), free_addresses(1).remove(0));
+    let rules =
+        format!("operator = 'user:*'\nreader = 'token:reader'\n{}{}{}{}", app.1, other.1, worker.1, reader.1);
+    std::fs::write(&access, rules).unwrap();
+    let cluster = Cluster::start_with(1, |config| {
+        config.set_quoted("http.listen", &address);
+        config.set_quoted("access.file", &access);
+    })
+    .await;
+    let [app, other, worker, reader] =
+        [&app, &other, &worker, &reader].map(|(token, _)| Caller { address: &address, token });
+    let mut worker = Worker { caller: worker, seq: 0 };
+
+    let document = json!({ "kind": "shop.order", "worker": true, "workflow": true, "payload": "[7]" });
+    let id = app.post("/v1/tasks", document, 201).await["id"].as_str().unwrap().to_owned();
+    let charge = |kind: &str| json!({ "kind": kind, "worker": true });
+    let decision = |kind: &str| {
+        json!({ "decision": {
+            "version": 2, "values": { "coupon": "5" },
+            "cleanups": [{ "name": "refund", "task": charge("shop.charge"), "on": "failure" }],
+            "steps": [{ "name": "charge", "task": charge(kind) }, { "name": "paid/7", "signal": true }],
+            "wait": { "all": ["charge", "paid/7"] },
+        } })
+    };
+    for (end, expected) in [
+        (decision("bank.transfer"), "step charge: permission denied"),
+        (
+            json!({ "decision": { "wait": {} }, "decided": { "Ok": { "then": { "succeed": null } } } }),
+            "exactly one of",
+        ),
+    ] {
+        let start = worker.next().await;
+        worker.succeed(&start, end).await;
+        let why = app.get(&format!("/v1/tasks/{id}/why")).await.to_string();
+        assert!(why.contains("suspended") && why.contains(expected), "{why}");
+        let why = reader.get(&format!("/v1/tasks/{id}/why")).await.to_string();
+        assert!(why.contains("suspended") && !why.contains(expected), "{why}");
+    }
+    until("the status reports the suspension", SOON, async || {
+        cluster.cli(&["cluster", "status"]).await.stdout.contains("is suspended").then_some(())
+    })
+    .await;
+
+    let (signal, value) =
+        (format!("PUT /v1/tasks/{id}/signals/paid%2F7"), json!({ "value": { "by": "card" } }));
+    for (caller, status) in [(other, 404), (worker.caller, 404), (reader, 403)] {
+        caller.text(&signal, &value, status).await;
+        caller.text(&format!("POST /v1/tasks/{id}/cancel"), &json!({}), status).await;
+    }
+    other.text(&format!("GET /v1/runs/{id}"), &Value::Null, 404).await;
+    app.text(&signal, &value, 200).await;
+    let start = worker.next().await;
+    worker.succeed(&start, decision("shop.charge")).await;
+    let start = worker.next().await;
+    assert_eq!((&start["step"]["step"], &start["workflow"]), (&json!("charge"), &Value::Null));
+    worker.succeed(&start, json!({ "result": "1" })).await;
+    let start = worker.next().await;
+    let replay = &start["workflow"];
+    assert_eq!((&start["payload"], &replay["version"]), (&json!("[7]"), &json!(2)));
+    assert_eq!((&replay["values"], &replay["cleanups"]), (&json!({ "coupon": "5" }), &json!(["refund"])));
+    assert_eq!(replay["steps"][0]["result"], r#"{"by":"card"}"#);
+    assert_eq!(app.get(&format!("/v1/runs/{id}")).await["steps"][0]["tasks"][0]["result"], "1");
+
+    app.post(&format!("/v1/tasks/{id}/cancel"), json!({}), 200).await;
+    worker.sync(&[json!({ "attempt": start["attempt"], "outcome": "cancelled" })]).await;
+    let start = worker.next().await;
+    assert_eq!(start["step"]["step"], "refund");
+    worker.succeed(&start, json!({})).await;
+    assert_eq!(app.wait(&id).await["tasks"][0]["state"], "cancelled");
+    let status = cluster.cli(&["job", "status", &id]).await.stdout;
+    assert!(status.contains("refund (undoes shop.order)") && status.contains("paid/7"), "{status}");
+}

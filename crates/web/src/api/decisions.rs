@@ -1,0 +1,137 @@
+//! Converts the decisions in a worker's request. An invalid decision fails only its attempt, so it is passed on as an error.
+
+use std::collections::BTreeMap;
+
+use proto::gate::gate;
+use proto::task::TaskSpec;
+use proto::worker::{TaskError, WorkerEnd};
+use proto::workflow::{
+    Cleanup, Continuation, DECISION_BYTES_MAX, Decision, NewStep, Registration, STEPS_MAX, Work,
+    too_many_steps,
+};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::parse;
+
+/// Maximum length of the description of an invalid decision, in bytes.
+const PROBLEM_BYTES_MAX: usize = 480;
+
+#[derive(Deserialize)]
+struct WireDecision<'a> {
+    version: Option<u32>,
+    #[serde(default)]
+    values: BTreeMap<String, String>,
+    #[serde(default, borrow)]
+    cleanups: Vec<WireCleanup<'a>>,
+    #[serde(default, borrow)]
+    steps: Vec<WireStep<'a>>,
+    wait: Option<WireWait>,
+    outcome: Option<WireOutcome>,
+}
+
+#[derive(Deserialize)]
+struct WireCleanup<'a> {
+    name: String,
+    #[serde(borrow)]
+    task: &'a RawValue,
+    #[serde(default)]
+    on: CleanupCondition,
+}
+
+#[derive(Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum CleanupCondition {
+    #[default]
+    Always,
+    Failure,
+}
+
+#[derive(Deserialize)]
+struct WireStep<'a> {
+    name: String,
+    #[serde(borrow)]
+    task: Option<&'a RawValue>,
+    sleep_ms: Option<u64>,
+    #[serde(default)]
+    signal: bool,
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct WireWait {
+    any: Option<Vec<String>>,
+    all: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct WireOutcome {
+    result: Option<String>,
+    error: Option<TaskError>,
+    step: Option<String>,
+}
+
+/// Replaces the `decision` of each end with its parsed form, and discards any parsed form that the worker has sent.
+pub(super) fn parse_all(ends: &mut [WorkerEnd]) {
+    for end in ends {
+        let parsed = end.decision.take().map(|json| parse_decision(&json.0));
+        end.decided =
+            parsed.map(|it| Box::new(it.map_err(|problem| text::excerpt(&problem, PROBLEM_BYTES_MAX))));
+    }
+}
+
+fn parse_decision(json: &RawValue) -> Result<Decision, String> {
+    let bytes = json.get().len();
+    if bytes > DECISION_BYTES_MAX {
+        return Err(format!(
+            "it is too large ({bytes} bytes, maximum {DECISION_BYTES_MAX}): start fewer steps at once, or pass \
+             references to large data"
+        ));
+    }
+    let WireDecision { version, values, mut cleanups, mut steps, wait, outcome } =
+        serde_json::from_str(json.get()).map_err(|error| error.to_string())?;
+    let mut then = match (wait, outcome) {
+        (Some(WireWait { any: Some(names), all: None }), None) => Continuation::Any(names),
+        (Some(WireWait { any: None, all: Some(names) }), None) => Continuation::All(names),
+        (None, Some(WireOutcome { error: Some(error), step, result: None })) => {
+            Continuation::Fail(error, step)
+        }
+        (None, Some(WireOutcome { error: None, result, .. })) => Continuation::Succeed(result),
+        _ => {
+            return Err(
+                "expected exactly one of wait.any, wait.all, outcome.result and outcome.error".to_owned()
+            );
+        }
+    };
+    // The leader would fail the workflow too, but only after these tasks had occupied the memory of two nodes.
+    if steps.len().max(cleanups.len()) > STEPS_MAX {
+        let mut error = TaskError::default();
+        error.message = too_many_steps();
+        then = Continuation::Fail(error, None);
+        cleanups.truncate(STEPS_MAX);
+    }
+    if matches!(then, Continuation::Succeed(_) | Continuation::Fail(..)) {
+        steps.clear();
+    }
+    let cleanups = cleanups.into_iter().map(|WireCleanup { name, task, on }| {
+        Ok(Cleanup { task: parse_task(&name, task)?, name, only_on_failure: on == CleanupCondition::Failure })
+    });
+    let registers = Registration { version, values, cleanups: cleanups.collect::<Result<_, String>>()? };
+    Ok(Decision { registers, steps: steps.into_iter().map(parse_step).collect::<Result<_, _>>()?, then })
+}
+
+fn parse_step(
+    WireStep { name, task, sleep_ms, signal, timeout_ms }: WireStep<'_>,
+) -> Result<NewStep, String> {
+    let work = match (task, sleep_ms, signal) {
+        (Some(task), None, false) => Work::Task(Box::new(parse_task(&name, task)?)),
+        (None, Some(_), false) => Work::Gate(gate(None, sleep_ms)),
+        (None, None, true) => Work::Gate(gate(Some(name.clone()), timeout_ms)),
+        _ => return Err(format!("step {name}: expected exactly one of task, sleep_ms and signal")),
+    };
+    Ok(NewStep { name, work })
+}
+
+fn parse_task(name: &str, json: &RawValue) -> Result<TaskSpec, String> {
+    parse::step(json).map_err(|problem| format!("step {name}: {}", problem.detail))
+}
