@@ -169,6 +169,13 @@ def test_failed_step_fails_the_workflow_after_its_cleanup(site: Site) -> None:
     assert site.marks(tag) == ["undo"]
 
 
+def test_retry_repeats_the_step_that_caused_fail(site: Site) -> None:
+    id, tag = site.submit("wrapped")
+    assert site.failure(id).message == "declined"
+    site.cluster.leader().cli("task", "retry", id)
+    poll("the repetition", lambda: site.marks(tag) == ["decline"] * 2)
+
+
 def test_cleanups_run_after_a_cancellation_and_a_timeout(site: Site) -> None:
     id, tag = site.submit("holding")
     site.wait_for_mark(tag, "hold")

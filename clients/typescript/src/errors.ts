@@ -84,7 +84,7 @@ export class ResultExpired extends TaskdError {
 
   /** @internal */
   constructor(id: string) {
-    super(`task ${id} is unknown, or its result is no longer retained`);
+    super(`task ${id} is unknown, belongs to another owner, or its result is no longer retained`);
     this.id = id;
   }
 }

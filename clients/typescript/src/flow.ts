@@ -144,10 +144,15 @@ export class Flow {
   }
 
   #pending<R>(name: string, codec: Codec | undefined): Pending<R> {
-    const result = async (): Promise<R> => {
+    const wait = async (): Promise<R> => {
       await this.#replay.wait("all", [name]);
       const json = this.#replay.result(name);
       return this.#replay.read(() => decode(json, codec) as R);
+    };
+    const result = (): Promise<R> => {
+      const promise = wait();
+      this.#replay.sources.set(promise, name);
+      return promise;
     };
     const pending = { name, result };
     this.#started.add(pending);

@@ -32,6 +32,21 @@ function warnOnce(message: string): void {
   warnings.add(message);
 }
 
+let observesRaces = false;
+
+/** Reports the members of `Promise.race` and `Promise.any` to the running replay. Other callers are not affected. */
+function observeRaces(): void {
+  if (observesRaces) return;
+  observesRaces = true;
+  for (const name of ["race", "any"]) {
+    const original = Reflect.get(Promise, name) as (members: unknown) => unknown;
+    Reflect.set(Promise, name, function (this: unknown, members: unknown): unknown {
+      if (Array.isArray(members)) currentAttempt.getStore()?.replay?.race(members);
+      return original.call(this, members);
+    });
+  }
+}
+
 interface Waiter {
   mode: "all" | "any";
   missing: Set<string>;
@@ -53,8 +68,10 @@ export class Replay {
   readonly id: string;
   readonly version: number;
   readonly values: Map<string, string>;
-  /** The started tasks that are not part of `flow.first`. A success waits for them. */
+  /** The started tasks that are not part of a race. A success waits for them. */
   readonly required = new Set<string>();
+  /** The step that each promise of a result, or of its `then`, waits for. */
+  readonly sources = new Map<unknown, string>();
   readonly #kind: string;
   readonly #undelivered: StepRecord[];
   readonly #delivered = new Map<string, StepRecord>();
@@ -98,6 +115,7 @@ export class Replay {
 
   /** Calls the function and returns the decision. Rejects with the error of a bug in the function. */
   async decide(call: () => unknown, encode: (result: unknown) => string | undefined): Promise<Decision> {
+    observeRaces();
     await this.#drive(call);
     const { values, cleanups, steps } = this.#added;
     const decision = { version: this.version, values: Object.fromEntries(values), cleanups, steps };
@@ -132,6 +150,11 @@ export class Replay {
   /** Ends the replay with an error, which the function cannot catch. */
   abort(error: unknown): void {
     this.#end ??= { error };
+  }
+
+  /** Treats the members of `Promise.race` or `Promise.any` like those of `flow.first`. */
+  race(members: readonly unknown[]): void {
+    for (const member of members) this.required.delete(this.sources.get(member) ?? "");
   }
 
   /** Reserves a name, and returns true if the history does not have it. */
@@ -214,8 +237,11 @@ export class Replay {
     const scope = { ...attempt, start: { ...attempt.start, hasEnded: true }, replay: this };
     // A branch can fail long before the function awaits it, which is not an unhandled rejection.
     const promises: Promise<unknown>[] = [];
-    const stopHook = v8.promiseHooks.onInit((promise) => {
-      if (currentAttempt.getStore() === scope) promises.push(promise);
+    const stopHook = v8.promiseHooks.onInit((promise, parent) => {
+      if (currentAttempt.getStore() !== scope) return;
+      promises.push(promise);
+      const source = this.sources.get(parent);
+      if (source !== undefined) this.sources.set(promise, source);
     }) as () => void;
     // Only foreign work can settle one of them during a value's function, or after the replay.
     let isOver = false;
@@ -315,7 +341,8 @@ export class Replay {
     const isAny =
       thrown instanceof AggregateError && thrown.errors.every((error) => this.#failures.has(error));
     const cause: unknown = isAny ? thrown.errors[0] : thrown;
-    const step = this.#failures.get(cause);
+    // `Fail` can wrap the error of a step, which a retry of the workflow then repeats.
+    const step = this.#failures.get(cause instanceof Fail ? cause.cause : cause);
     if (step === undefined && !(cause instanceof Fail)) throw thrown;
     const error = describeError(cause);
     if (!(cause instanceof TaskFailed)) return { error, step };

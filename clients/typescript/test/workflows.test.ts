@@ -139,10 +139,12 @@ describe("workflows in test mode", () => {
     assert.deepEqual(calls, ["3d", "4d", "5d"]);
   });
 
-  it("finishes the tasks that it never awaited, but cancels the losers of flow.first", async () => {
+  it("finishes the tasks that it never awaited, but cancels the losers of a race", async () => {
     const poll = app.task("poll", () => Promise.reject(new Snooze("1s")));
     await resultOf(async (flow) => {
       await flow.first([flow.start("lost-1", poll.step()), flow.start("won-1", echo.step(1))]);
+      await Promise.race([flow.run("lost-2", poll.step()), flow.sleep("limit-2", 1)]);
+      await Promise.any([flow.run("lost-3", poll.step()).then(String), flow.sleep("limit-3", 1)]);
       flow.start("started", echo.step(2));
       flow.run("caught", echo.step(3)).catch(() => undefined);
       [4].forEach(async (n) => {
@@ -152,7 +154,7 @@ describe("workflows in test mode", () => {
       });
     });
     assert.deepEqual(calls, [1, 2, 3, 4, 5]);
-    assert.equal(tasks.submitted.filter(({ state }) => state === "cancelled").length, 1);
+    assert.equal(tasks.submitted.filter(({ state }) => state === "cancelled").length, 3);
   });
 
   it("applies the simulated clock to delays and snoozes, and tells a step its workflow", async () => {

@@ -6,7 +6,7 @@ import { dirname, join } from "node:path";
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
 
-import { App, context, SignalTimeout, TaskFailed } from "taskd-worker";
+import { App, context, Fail, SignalTimeout, TaskFailed } from "taskd-worker";
 
 const VERSION = Number(process.env.SUITE_VERSION ?? 1);
 const directory = dirname(process.env.SUITE_RECORDS);
@@ -34,7 +34,8 @@ export function define(name) {
       while (!(existsSync(join(directory, `release-${tag}`)) || context().signal.aborted)) await setTimeout(20);
       return "held";
     },
-    decline() {
+    async decline(tag) {
+      if (tag) await mark(tag, "decline");
       throw new RangeError("no funds");
     },
     text: (length) => "x".repeat(length),
@@ -93,6 +94,10 @@ export function define(name) {
     async unlucky(flow, tag) {
       flow.cleanup("undo", tasks.mark.step(tag, "undo"), { on: "failure" });
       await flow.run("charge", tasks.decline.step());
+    },
+
+    async wrapped(flow, tag) {
+      await flow.run("charge", tasks.decline.step(tag)).catch((cause) => Promise.reject(new Fail("declined", { cause })));
     },
 
     async holding(flow, tag) {

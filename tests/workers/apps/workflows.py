@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from recording import RECORDS
-from taskd_worker import App, Flow, SignalTimeout, Task, TaskFailed, context
+from taskd_worker import App, Fail, Flow, SignalTimeout, Task, TaskFailed, context
 
 VERSION = int(os.environ.get("SUITE_VERSION", "1"))
 
@@ -35,7 +35,9 @@ def hold(tag: str) -> str:
     return "held"
 
 
-def decline() -> None:
+def decline(tag: str = "") -> None:
+    if tag:
+        mark(tag, "decline")
     raise ValueError("no funds")
 
 
@@ -111,6 +113,13 @@ def define(name: str) -> tuple[App, dict[str, Task[..., Any]]]:
     def unlucky(flow: Flow, tag: str) -> None:
         flow.cleanup("undo", tasks["mark"].step(tag, "undo"), on="failure")
         flow.run("charge", tasks["decline"].step())
+
+    @workflow
+    def wrapped(flow: Flow, tag: str) -> None:
+        try:
+            flow.run("charge", tasks["decline"].step(tag))
+        except TaskFailed as error:
+            raise Fail("declined") from error
 
     @workflow
     def holding(flow: Flow, tag: str) -> None:

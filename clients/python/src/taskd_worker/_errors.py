@@ -89,7 +89,7 @@ class ResultExpired(TaskdError):
         self.id = id
 
     def __str__(self) -> str:
-        return f"task {self.id} does not exist, or its result is no longer retained"
+        return f"task {self.id} does not exist, belongs to another owner, or its result is no longer retained"
 
 
 class TaskFailed(TaskdError):

@@ -177,7 +177,9 @@ class Replay:
 
     def _failure(self, error: Exception) -> dict[str, Any]:
         """Returns the outcome for an exception that fails the workflow, and raises any other."""
-        name = next((name for failure, name in self._failures if failure is error), None)
+        # `Fail` can wrap the error of a step, which a retry of the workflow then repeats.
+        causes = (error, error.__cause__, error.__context__) if isinstance(error, Fail) else (error,)
+        name = next((name for cause in causes for failure, name in self._failures if failure is cause), None)
         if name is None and not isinstance(error, Fail):
             raise error
         details = describe_error(error)
