@@ -464,3 +464,22 @@ def test_lookups_after_a_fork(ledger: Ledger, node: Node) -> None:
         ledger.app,
     )
     assert handle.status().state == "cancelled"
+
+
+def test_signals_before_and_after_the_relay(ledger: Ledger) -> None:
+    early, late, cancelled = (ledger.add(task="approval") for _ in range(3))
+    first, repeated = (ledger.add(task="approval", key="7") for _ in range(2))
+    future = ledger.add(task="approval", delay="30d")
+    ledger.call("cancel", cancelled)
+    for id, value in [(early, "early"), (early, "early"), (repeated, "keyed"), (future, "future")]:
+        ledger.call("signal", id, "approved", value)
+    assert ledger.call("state", future) == "scheduled"
+    for id in (early, cancelled):
+        with pytest.raises(ClientError, match="RequestError"):
+            ledger.call("signal", id, "approved", "other")
+    with pytest.raises(ClientError, match="ResultExpired"):
+        ledger.call("signal", ledger.add(task="approval", end="rollback"), "approved", None)
+    ledger.start("run")
+    ledger.wait_for(sent=5, cancelled=1)
+    ledger.call("signal", late, "approved", "late")
+    assert ledger.call("results", [early, late, first], DEADLINE_S) == ["early", "late", "keyed"]
