@@ -483,3 +483,10 @@ def test_signals_before_and_after_the_relay(ledger: Ledger) -> None:
     ledger.wait_for(sent=5, cancelled=1)
     ledger.call("signal", late, "approved", "late")
     assert ledger.call("results", [early, late, first], DEADLINE_S) == ["early", "late", "keyed"]
+
+
+def test_waiting_workflows_leave_the_window_open(ledger: Ledger) -> None:
+    for _ in range(6):
+        ledger.add(task="approval")
+    ledger.start("run", SUITE_WINDOW="2")
+    ledger.wait_for(sent=6)
