@@ -10,6 +10,7 @@ import platform
 import signal
 import sqlite3
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +20,7 @@ import psycopg
 import pytest
 from conftest import provided
 from harness.cluster import Node, single_node
-from harness.outbox import COMMANDS, Ledger
+from harness.outbox import COMMANDS, TARGETS, Ledger
 from harness.postgres import Postgres, start_pgbouncer
 from harness.processes import DEADLINE_S, ROOT, Process, free_port, is_running, poll, run
 from harness.proxy import Proxy
@@ -115,6 +116,8 @@ def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
     # The row is not visible yet, so success would be a false result.
     with pytest.raises(ClientError, match="ResultExpired"):
         ledger.add("no", end="cancel")
+    with pytest.raises(ClientError, match="ResultExpired"):
+        ledger.call("cancel", os.urandom(16).hex())
     if ledger.sdk == "typescript":
         with pytest.raises(ClientError, match="outside your transaction"):
             ledger.add("no", end="pool")
@@ -140,7 +143,8 @@ def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
         os.kill(relay if number == signal.SIGKILL else worker.child.pid, number)
         poll("a new relay", lambda: relay_of(worker) not in (None, relay))  # noqa: B023
         ledger.expire_lease()
-        assert ledger.result(ledger.add("again")) == "again"
+        # The handle is asked for its result before and after the commit.
+        assert ledger.result(ledger.add("again", end="result")) == "again"
     relay = poll("a relay", lambda: relay_of(worker))
     worker.signal(signal.SIGTERM)
     assert worker.wait() == 0
@@ -180,6 +184,10 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
     assert ledger.outbox("resend", "--since", "1h").startswith("301 rows")
     ledger.wait_for(sent=301, invalid=5)
     assert len(tasks(node, f"{ledger.app}.note")) == 301
+    line = [*COMMANDS[ledger.sdk], "outbox", "resend", TARGETS[ledger.sdk], "--kind", "none", "--since", "2d"]
+    resend = Process(line, ledger.directory / "resend.log", env=ledger.env)
+    assert resend.wait() == 0 and "more than a day ago" in resend.output()
+    assert ledger.outbox("resend", "--invalid", "--kind", "none").startswith("0 rows")
     ledger.insert(6000, due="86400")
     ledger.insert(1, task="trace", due="86400")
     assert ledger.outbox("cancel", "--kind", f"{ledger.app}.note") == "cancelled 6000 rows\n"
@@ -233,16 +241,24 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
         ledger.add("no"),
     )
     ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 days'")
+    unique = ledger.add("unique", unique="u")
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() WHERE id = %s", unique)
     ledger.call("cancel", lost)
     assert ledger.call("state", lost) == "cancelling"
     ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min'")
     ledger.expire_lease()
     relay = ledger.start("relay")
-    ledger.wait_for(sent=3, invalid=1, cancelled=1)
+    ledger.wait_for(sent=4, invalid=1, cancelled=1)
     assert [failure(ledger, id).state for id in (cancelled, lost)] == ["cancelled", "cancelled"]
     assert "not confirmed" in failure(ledger, at_most_once).message
-    assert f"task {repeatable} may run twice" in relay.output() and received not in relay.output()
-    assert {task["id"] for task in tasks(node, f"{ledger.app}.note")} == {received, cancelled, repeatable}
+    assert f"task {repeatable} may run twice" in relay.output() and f"task {received}" not in relay.output()
+    assert f"task {unique} may run twice" in relay.output() and "repeating 4 unconfirmed" in relay.output()
+    assert {task["id"] for task in tasks(node, f"{ledger.app}.note")} == {
+        received,
+        cancelled,
+        repeatable,
+        unique,
+    }
 
 
 def test_cluster_outage(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger, node: Node) -> None:
@@ -313,6 +329,7 @@ def test_denied_and_full_kinds_pause_alone(
     node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, settings)))
     ledger.env |= {"TASKD_URL": node.url, "TASKD_BEARER": token["token"]}
     denied = ledger.add(task="trace")
+    locked = ledger.add("no", lock="account-7")
     ledger.insert(1000)
     relay = ledger.start("relay")
     relay.until(
@@ -322,7 +339,8 @@ def test_denied_and_full_kinds_pause_alone(
     small = "SELECT id FROM taskd_outbox WHERE kind LIKE '%small' AND state = 'sent'"
     assert ledger.call("state", poll("the other kind", lambda: ledger.sql(small))[0][0]) == "queued"
     assert ledger.call("state", denied) == "queued"
-    assert ledger.states().keys() == {"sent", "ready"}
+    assert ledger.states().keys() == {"sent", "ready", "invalid"}
+    assert "account-7" in failure(ledger, locked).message and ledger.states()["invalid"] == 1
     poll("the problem", lambda: "problem: the outbox cannot submit" in ledger.outbox("status"))
     grant("note", "small", "trace")
     node.process.signal(signal.SIGHUP)
@@ -388,6 +406,7 @@ def test_python_drivers(
         with pytest.raises(ResultExpired):
             handle.status()
     assert sorted(note[2] for note in ledger.notes()) == sorted(kept)
+    assert ledger.outbox("resend", "--invalid") == "0 rows will be submitted again\n"
     assert ledger.outbox("resend", "--since", "1h").startswith(f"{len(kept)} rows")
     assert f"{ledger.app}.note" in ledger.outbox("status")
 
@@ -490,3 +509,108 @@ def test_waiting_workflows_leave_the_window_open(ledger: Ledger) -> None:
         ledger.add(task="approval")
     ledger.start("run", SUITE_WINDOW="2")
     ledger.wait_for(sent=6)
+
+
+def test_scheduled_backlog_delays_no_other_kind_or_priority(ledger: Ledger) -> None:
+    ledger.insert(20_000, due="0.001")
+    urgent = [ledger.add("urgent", delay="1ms", priority=1), ledger.add(task="trace", delay="59s")]
+    # The trigger records the number of rows that were still scheduled at each submission.
+    ledger.sql("""
+        CREATE TABLE seen (id text, scheduled bigint);
+        CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO seen SELECT NEW.id, count(*) FROM taskd_outbox WHERE state = 'scheduled';
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER see AFTER UPDATE OF task_id ON taskd_outbox FOR EACH ROW EXECUTE FUNCTION see()""")
+    ledger.start("relay", SUITE_WINDOW="4")
+    ledger.wait_for(sent=5, ready=19_997)
+    seen = dict(ledger.sql("TABLE seen"))
+    assert all(seen[id] > 19_000 for id in urgent)
+    # Only the crowded kind loses its head start.
+    ledger.add("no", delay="59s")
+    ledger.add(task="trace", delay="59s")
+    ledger.wait_for(sent=6, ready=19_997, scheduled=1)
+
+
+def test_signal_waits_for_a_locked_row(ledger: Ledger) -> None:
+    id = ledger.add(task="approval")
+    with psycopg.connect(ledger.database) as connection:
+        connection.execute("SELECT FROM taskd_outbox FOR UPDATE")
+        unlock = threading.Timer(0.5, connection.commit)
+        unlock.start()
+        ledger.call("signal", id, "approved", None)
+        unlock.join()
+    assert ledger.states() == {"sent": 1}
+
+
+def test_relay_reports_a_database_that_never_worked(ledger: Ledger, node: Node) -> None:
+    ledger.sql("DROP TABLE taskd_outbox, taskd_outbox_lease")
+    ledger.start("relay")
+    poll("the relay", lambda: relays(node, ledger))
+    poll("the problem", lambda: "cannot use the outbox" in json.dumps(node.get("/v1/status")))
+
+
+def test_merged_rows_stay_while_their_task_is_unfinished(ledger: Ledger) -> None:
+    _, merged = (ledger.add(task="approval", key="7") for _ in range(2))
+    ledger.start("run")
+    ledger.wait_for(sent=2)
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '25 h'")
+    ledger.wait_for(sent=1)
+    ledger.call("signal", merged, "approved", "late")
+    assert ledger.result(merged) == "late"
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '25 h'")
+    ledger.wait_for()
+
+
+@pytest.mark.parametrize("is_contended", [False, True])
+def test_rejected_rows_are_not_in_doubt(
+    stack: contextlib.ExitStack, ledger: Ledger, node: Node, is_contended: bool
+) -> None:
+    def reject(body: bytes) -> bytes:
+        if b'"existing"' not in body:
+            return body
+        if is_contended:
+            # Another relay claims the row, and its submission may arrive.
+            ledger.sql("UPDATE taskd_outbox SET attempted_at = attempted_at - interval '1 ms'")
+        return json.dumps({"tasks": [{"error": {"kind": "no_leader", "message": "no leader"}}]}).encode()
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    proxy.rewrite = reject
+    ledger.add("no")
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    relay.until("a rejection", lambda: "no leader" in relay.output())
+    relay.signal(signal.SIGTERM)
+    assert relay.wait() == 0
+    assert ledger.sql("SELECT attempted_at IS NOT NULL FROM taskd_outbox") == [(is_contended,)]
+
+
+def test_unavailable_archive(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    timed_out = []
+
+    def without_archive(body: bytes) -> bytes | None:
+        """Responds with 504 instead of 404, and omits unknown tasks from a wait that has other results."""
+        if b'"not_found"' in body:
+            timed_out.append(body)
+            return None
+        if not (response := json.loads(body)).get("unknown"):
+            return body
+        return json.dumps({**response, "unknown": []}).encode() if response["tasks"] else None
+
+    finished, queued = ledger.add("no", on_lost="fail"), ledger.add("no")
+    for id in (finished, queued):
+        task = {"id": id, "kind": f"{ledger.app}.note", "worker": True}
+        node.post("/v1/tasks", task)
+    node.post(f"/v1/tasks/{finished}/cancel", {})
+    repeatable, at_most_once, lost = ledger.add("yes"), ledger.add("no", on_lost="fail"), ledger.add("no")
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 days'")
+    ledger.sql("UPDATE taskd_outbox SET state = 'cancelling' WHERE id IN (%s, %s)", queued, lost)
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    proxy.rewrite = without_archive
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.wait_for(sent=3, invalid=1, cancelling=1)
+    assert failure(ledger, queued).state == "cancelled"
+    assert "not confirmed" in failure(ledger, at_most_once).message
+    assert f"task {repeatable} may run twice" in relay.output()
+    assert timed_out
+    ledger.add("later")
+    ledger.wait_for(sent=4, invalid=1, cancelling=1)

@@ -142,9 +142,7 @@ export class App {
   async results<R>(handles: Iterable<Handle<R>>, options: WaitOptions = {}): Promise<R[]> {
     const list = [...handles];
     await Handle.settle(list, options);
-    const results: R[] = [];
-    for (const handle of list) results.push(await handle.result());
-    return results;
+    return list.map((handle) => handle.value());
   }
 
   /** Declares the schedule `APP-NAME`, which each worker creates or updates when it starts. */

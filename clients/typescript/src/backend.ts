@@ -19,7 +19,8 @@ export interface Backend {
   /** Returns the outcome of the task if it has finished. */
   peek(id: string): Promise<TaskResult | undefined>;
   status(id: string): Promise<Status>;
-  cancel(id: string): Promise<void>;
+  /** `isStep` is true for a task of a chain, which cannot be a row of an outbox. */
+  cancel(id: string, isStep?: boolean): Promise<void>;
   /** Sends a signal, whose value is JSON text. */
   signal(id: string, name: string, value: string): Promise<void>;
 }

@@ -53,6 +53,15 @@ export class Handle<R = unknown> {
   /** Waits for the task and returns its result. Rejects with `TaskFailed` or `ResultExpired`. */
   async result(options: WaitOptions = {}): Promise<R> {
     await Handle.settle([this], options);
+    return this.value();
+  }
+
+  /**
+   * Returns the result that `settle` has cached, or throws its error.
+   *
+   * @internal
+   */
+  value(): R {
     const { id, state, result, error, unavailable } = this.#outcome as TaskResult;
     if (unavailable === "forbidden")
       throw new RequestError(`cannot read the result of task ${id}: it belongs to another owner`, 403);
@@ -72,7 +81,8 @@ export class Handle<R = unknown> {
    */
   async cancel(): Promise<void> {
     // In reverse order, a step that finishes in the meantime cannot release the next one.
-    for (const id of [...(this.#created ?? [this.id])].reverse()) await this.#backend.cancel(id);
+    for (const id of [...(this.#created ?? [this.id])].reverse())
+      await this.#backend.cancel(id, this.#created !== undefined);
   }
 
   /**
@@ -95,7 +105,8 @@ export class Handle<R = unknown> {
    */
   static async settle(handles: readonly Handle[], { timeout, signal }: WaitOptions): Promise<void> {
     const timeoutMs = timeout === undefined ? undefined : milliseconds(timeout, "timeout");
-    const pending = new Set(handles.filter((handle) => !handle.#outcome));
+    // An unknown task appears when the transaction that added it to an outbox commits.
+    const pending = new Set(handles.filter((handle) => (handle.#outcome?.state ?? "unknown") === "unknown"));
     if (pending.size === 0) return;
     signal?.throwIfAborted();
     const timedOut = (handle?: Handle): Error =>
@@ -106,8 +117,9 @@ export class Handle<R = unknown> {
       );
     if (timeoutMs === 0) {
       for (const handle of pending) {
-        handle.#outcome ??= await handle.#backend.peek(handle.id);
-        if (!handle.#outcome) throw timedOut(handle);
+        const outcome = await handle.#backend.peek(handle.id);
+        if (!outcome) throw timedOut(handle);
+        handle.#outcome = outcome;
       }
       return;
     }

@@ -211,5 +211,14 @@ it("defers the tasks of an outbox in test mode, without a database", async (t) =
   assert.equal(await handle.result(), 4);
   // @ts-expect-error A pool has no transaction.
   await assert.rejects(outbox.add(pool, double.step(2)), /outside your transaction/);
+  const wrapper = { query: (text: string) => pool.query(text) };
+  // @ts-expect-error Neither has its wrapper.
+  await assert.rejects(outbox.add(wrapper, double.step(2)), /outside your transaction/);
+  const invalid = { priority: 500, retries: -1, rate: "x", limit: { a: 0 }, fair: "", debounce: 1000 };
+  for (const [name, value] of Object.entries(invalid))
+    await assert.rejects(
+      outbox.add(client, double.using({ [name]: value }).step(2)),
+      new RegExp(`${name}.* must be`),
+    );
   await assert.rejects(outbox.add(client, chain(double.step(1), double.pipe())), /no chain/);
 });

@@ -48,7 +48,9 @@ async function add(task, args, { on_lost: onLost, ...options }, end) {
     const step = tasks[task].using({ ...options, ...(onLost && { onLost }) }).step(...args);
     const handle = await outbox.add(end === "pool" ? pool : client, step);
     if (end === "cancel") await handle.cancel();
+    if (end === "result") await handle.result().catch(() => undefined);
     await client.query(end === "rollback" ? "ROLLBACK" : "COMMIT");
+    if (end === "result") await handle.result({ timeout: "30s" });
     return handle.id;
   } finally {
     await client.end();

@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 import psycopg
-from taskd_worker import App, Flow, Outbox, TaskFailed, context
+from taskd_worker import App, Flow, Outbox, ResultExpired, TaskFailed, context
 
 URL = os.environ["SUITE_DATABASE"]
 
@@ -44,7 +44,12 @@ def add(task: str, args: list[Any], options: dict[str, Any], end: str) -> str:
         handle = outbox.add(connection, globals()[task].using(**options).step(*args))
         if end == "cancel":
             handle.cancel()
+        if end == "result":
+            with contextlib.suppress(ResultExpired):
+                handle.result()
         connection.execute("ROLLBACK" if end == "rollback" else "COMMIT")
+    if end == "result":
+        handle.result(30)
     return handle.id
 
 

@@ -6,6 +6,7 @@ import json
 import os
 from importlib import import_module
 from typing import Any
+from unittest import mock
 
 # Django has no type annotations.
 django: Any = import_module("django")
@@ -23,6 +24,12 @@ def main() -> None:
     os.environ["DJANGO_SETTINGS_MODULE"] = "ledger_django"
     django.setup()
     import_module("django.core.management").call_command("migrate", verbosity=0)
+    connection = import_module("django.db").connections["default"]
+    if connection.vendor == "postgresql":
+        backend = import_module(PACKAGE).task_backends["default"]
+        assert not list(backend.check())
+        with mock.patch.object(connection.Database, "__name__", "psycopg2"):
+            assert "requires psycopg 3" in str(list(backend.check()))
     atomic, double = (
         import_module("django.db.transaction").atomic,
         import_module("ledger_django_tasks").double,

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 CONTENT_LENGTH = re.compile(rb"^content-length: *(\d+)", re.IGNORECASE | re.MULTILINE)
 TOO_LARGE = b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+TIMED_OUT = b"HTTP/1.1 504 Gateway Timeout\r\nContent-Length: 0\r\n\r\n"
 
 
 async def read_response(reader: asyncio.StreamReader) -> tuple[bytes, bytes]:
@@ -26,8 +27,8 @@ class Proxy:
     def __init__(self, upstream_port: int, drop: Callable[[bytes], bool] = lambda _: False) -> None:
         self.dropped = 0
         self.body_bytes_max = math.inf
-        # Changes the body of each response.
-        self.rewrite: Callable[[bytes], bytes] = lambda body: body
+        # Changes the body of each response. None replaces the response with status 504.
+        self.rewrite: Callable[[bytes], bytes | None] = lambda body: body
         self._upstream_port = upstream_port
         self._drop = drop
         self._silent_until = 0.0
@@ -90,8 +91,10 @@ class Proxy:
             if self._drop(body):
                 self.dropped += 1
                 return
-            body = self.rewrite(body)
-            writer.write(CONTENT_LENGTH.sub(b"content-length: %d" % len(body), head) + body)
+            if (changed := self.rewrite(body)) is None:
+                writer.write(TIMED_OUT)
+            else:
+                writer.write(CONTENT_LENGTH.sub(b"content-length: %d" % len(changed), head) + changed)
             await writer.drain()
 
     async def _reachable(self) -> None:

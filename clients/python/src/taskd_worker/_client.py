@@ -222,6 +222,12 @@ class _Tries:
                 if incomplete and incomplete(body) and time.monotonic() < self._end:
                     return self._backoff(endpoint)
                 return body
+        if self._request.once:
+            if not isinstance(outcome, Response) or outcome.is_transient():
+                self._client.skip(endpoint)
+            if isinstance(outcome, Response):
+                raise outcome.error(endpoint)
+            raise RequestError(f"no response from taskd at {endpoint.url}: {outcome}") from outcome
         expired = time.monotonic() >= self._end
         if isinstance(outcome, Response):
             if expired or not outcome.is_transient():

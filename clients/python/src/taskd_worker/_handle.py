@@ -186,7 +186,8 @@ def wait_for_all(handles: Iterable[Handle[Any]], deadline: float | None) -> Oper
     """Stores the outcome in each handle, or raises `TimeoutError`."""
     by_id: dict[str, list[Handle[Any]]] = {}
     for handle in handles:
-        if handle._outcome is None:
+        # An unknown task appears when the transaction that added it to an outbox commits.
+        if not handle._outcome:
             by_id.setdefault(handle.id, []).append(handle)
     ids = list(by_id)
     for start in range(0, len(ids), _waiting.IDS_MAX):

@@ -28,6 +28,8 @@ class Request(NamedTuple):
     """The end of retries according to `time.monotonic`. It replaces the request timeout."""
     incomplete: Callable[[dict[str, Any]], bool] | None = None
     """Returns true for a successful response that is worth a retry. The last one is returned anyway."""
+    once: bool = False
+    """Disables retries, so that a rejection proves that the request had no effect."""
 
 
 Operation = Generator[Request, dict[str, Any], T]

@@ -76,12 +76,15 @@ export class Cluster implements Backend {
     }
   }
 
-  async cancel(id: string): Promise<void> {
+  async cancel(id: string, isStep = false): Promise<void> {
     try {
       await this.#connection.call({ method: "POST", path: `/v1/tasks/${id}/cancel`, body: "{}" });
     } catch (error) {
       // The task has finished (409), or has finished and been purged (404).
       if (!(error instanceof RequestError && (error.status === 409 || error.status === 404))) throw error;
+      if (error.status === 409 || !this.hasOutbox || isStep) return;
+      // An uncommitted row is also unknown, and its task would still run.
+      if (((await this.peek(id))?.state ?? "unknown") === "unknown") throw new ResultExpired(id);
     }
   }
 }

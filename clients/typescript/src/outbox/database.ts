@@ -15,6 +15,8 @@ const USE_INDEXES = ["enable_seqscan", "enable_bitmapscan", "enable_sort", "enab
 /** A client of node-postgres. */
 export interface DatabaseClient {
   query(text: string, values?: unknown[]): Promise<unknown>;
+  /** Distinguishes a client from a pool and its wrappers, which have no transaction. */
+  escapeLiteral(text: string): string;
 }
 
 /** A pool of node-postgres. */

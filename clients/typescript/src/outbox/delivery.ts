@@ -19,6 +19,8 @@ const DOUBT_MS = 5 * 60_000;
 
 const IN_DOUBT =
   "an earlier submission was not confirmed, and the cluster may have purged its task since then";
+const MERGED =
+  "an earlier submission was not confirmed, and may have been merged into a task that has started";
 
 export type Log = (level: Level, message: string) => void;
 
@@ -26,6 +28,13 @@ export type Log = (level: Level, message: string) => void;
 export interface Rejection {
   message: string;
   isDenied: boolean;
+}
+
+interface Hooks {
+  /** Is called before each submission, and can throw an error to prevent it. */
+  check(): Promise<void>;
+  /** Returns true if the cluster confirms that the token may submit the kind. */
+  isGranted(kind: string): Promise<boolean>;
 }
 
 interface Task {
@@ -42,22 +51,62 @@ export class Delivery {
   readonly #table: Table;
   readonly #connection: Connection;
   readonly #log: Log;
-  readonly #check: (() => Promise<void>) | undefined;
+  readonly #hooks: Hooks | undefined;
   #bytesMax = BATCH_BYTES_MAX;
+  /** The claims of the current rows that the cluster cannot have stored. */
+  readonly #absent = new Map<string, string>();
 
-  /** `check` is called before each submission, and can throw an error to prevent it. */
-  constructor(table: Table, connection: Connection, log: Log, check?: () => Promise<void>) {
+  constructor(table: Table, connection: Connection, log: Log, hooks?: Hooks) {
     this.#table = table;
     this.#connection = connection;
     this.#log = log;
-    this.#check = check;
+    this.#hooks = hooks;
   }
 
   /** Returns the number of rows that were pending, and the rejections by kind. Rejects with `RequestError`. */
   async deliver(ids: string[]): Promise<{ count: number; rejections: Map<string, Rejection> }> {
     const rows = ids.length > 0 ? await this.#table.claim(ids, BATCH_BYTES_MAX) : [];
+    const rejections = new Map<string, Rejection>();
+    this.#absent.clear();
+    for (const row of rows) this.#noteAbsent(row);
+    try {
+      const tasks = await this.#tasks(rows);
+      if (tasks.length > 0) await this.#submit(tasks, rejections);
+    } finally {
+      await this.#table.unclaim(Object.fromEntries(this.#absent));
+    }
+    return { count: rows.length, rejections };
+  }
+
+  /** Returns the states of finished and unknown tasks, and whether all others are unfinished. */
+  async outcomes(ids: string[]): Promise<[Map<string, string>, boolean]> {
+    const [found, rest] = [new Map<string, string>(), new Set(ids)];
+    try {
+      // If the archive is unavailable, a response omits the unknown tasks, or fails if it would be empty.
+      while (rest.size > 0) {
+        const more = await new Waiter(this.#connection).fetch([...rest], 0);
+        if (more.length === 0) break;
+        for (const { id, state } of more) if (rest.delete(id)) found.set(id, state);
+      }
+    } catch (error) {
+      if ((error as RequestError).status !== 504) throw error;
+      return [found, false];
+    }
+    return [found, true];
+  }
+
+  #noteAbsent({ id, claim, doubt_ms }: Claimed): void {
+    if (doubt_ms === 0) this.#absent.set(id, claim);
+  }
+
+  /** Returns the submissions of the valid rows, and marks the others. */
+  async #tasks(rows: Claimed[]): Promise<Task[]> {
+    const repeated = rows.filter(({ doubt_ms }) => doubt_ms !== 0);
+    if (repeated[0])
+      this.#log("warning", `repeating ${repeated.length} unconfirmed submissions, such as ${repeated[0].id}`);
     const old = rows.flatMap(({ id, doubt_ms }) => (doubt_ms > DOUBT_MS ? id : []));
-    const inDoubt = new Set(old.length > 0 ? await this.#unknown(old) : []);
+    const [found, isComplete] = await this.outcomes(old);
+    const inDoubt = new Set(old.filter((id) => (found.has(id) ? found.get(id) === "unknown" : !isComplete)));
     const tasks: Task[] = [];
     const errors: [string, string][] = [];
     for (const row of rows) {
@@ -68,24 +117,11 @@ export class Delivery {
       }
     }
     await this.#markInvalid(errors);
-    const rejections = new Map<string, Rejection>();
-    if (tasks.length > 0) await this.#submit(tasks, rejections);
-    return { count: rows.length, rejections };
-  }
-
-  async #unknown(ids: string[]): Promise<string[]> {
-    try {
-      const outcomes = await new Waiter(this.#connection).fetch(ids, 0);
-      return outcomes.flatMap(({ id, state }) => (state === "unknown" ? id : []));
-    } catch (error) {
-      // An unavailable archive must not stop the relay.
-      if ((error as RequestError).status !== 504) throw error;
-      return ids;
-    }
+    return tasks;
   }
 
   /** Throws an error if the row cannot be submitted. */
-  #submission({ id, kind, document, late_ms }: Claimed, isInDoubt: boolean): string {
+  #submission({ id, kind, document, late_ms, doubt_ms }: Claimed, isInDoubt: boolean): string {
     if (document === null) throw new Error(`the document is larger than ${BATCH_BYTES_MAX} bytes`);
     const task = JSON.parse(document) as Record<string, unknown> | null;
     // Write access to the table must not be sufficient to run commands with the relay's token.
@@ -93,6 +129,7 @@ export class Delivery {
       throw new Error("the document is not a single worker task of the row's kind");
     if (isInDoubt && task.on_lost === "fail") throw new Error(`${IN_DOUBT}; on_lost forbids a second run`);
     if (isInDoubt) this.#log("warning", `task ${id} may run twice: ${IN_DOUBT}`);
+    else if (doubt_ms !== 0 && "unique" in task) this.#log("warning", `task ${id} may run twice: ${MERGED}`);
     if ("delay" in task) task.delay = `${Math.max(Math.round(-late_ms), 0)}ms`;
     return JSON.stringify({ ...task, id });
   }
@@ -108,10 +145,12 @@ export class Delivery {
 
   /** Returns `undefined` if the request has to be split. */
   async #send(tasks: Task[], size: number): Promise<Result[] | undefined> {
-    await this.#check?.();
+    await this.#hooks?.check();
     const body = `{"tasks":[${tasks.map((task) => task.body).join()}]}`;
+    for (const { row } of tasks) this.#absent.delete(row.id);
     try {
-      const response = await this.#connection.call<{ tasks?: Result[] }>({
+      // Without retries, a rejection proves that the request had no effect.
+      const response = await this.#connection.send<{ tasks?: Result[] }>({
         method: "POST",
         path: "/v1/tasks",
         body,
@@ -126,7 +165,10 @@ export class Delivery {
       if ([0, 408, 413, 504].includes(status))
         this.#bytesMax = Math.max(Math.min(size, this.#bytesMax) >> 1, BATCH_BYTES_MIN);
       if (![400, 403, 409, 413].includes(status)) throw error;
-      const isKindDenied = status === 403 && new Set(tasks.map(({ row }) => row.kind)).size === 1;
+      for (const { row } of tasks) this.#noteAbsent(row);
+      // The cluster also denies single tasks, for example because of a lock outside the grant.
+      const [kind = "", ...others] = new Set(tasks.map(({ row }) => row.kind));
+      const isKindDenied = status === 403 && others.length === 0 && !(await this.#hooks?.isGranted(kind));
       if (tasks.length > 1 && !isKindDenied) return undefined;
       return tasks.map(() => ({
         error: { kind: "invalid", code: isKindDenied ? "forbidden" : undefined, message },
@@ -137,7 +179,6 @@ export class Delivery {
   async #record(tasks: Task[], results: Result[], rejections: Map<string, Rejection>): Promise<void> {
     const sent: Record<string, string> = {};
     const invalid: [string, string][] = [];
-    const absent: string[] = [];
     for (const [index, { row }] of tasks.entries()) {
       const { id, error } = results[index] as Result;
       const isDenied = error?.code === "forbidden";
@@ -146,11 +187,10 @@ export class Delivery {
         invalid.push([row.id, error.message]);
       else {
         rejections.set(row.kind, { message: error.message, isDenied });
-        if ((isDenied || error.kind === "full") && row.doubt_ms === 0) absent.push(row.id);
+        if (isDenied || ["full", "no_leader"].includes(error.kind)) this.#noteAbsent(row);
       }
     }
     await this.#table.markSent(sent);
-    await this.#table.unclaim(absent);
     await this.#markInvalid(invalid);
   }
 

@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import type { App } from "../app.js";
 import type { Settings } from "../client/settings.js";
 import { Handle } from "../handle.js";
+import { checkRanges } from "../options.js";
 import { documentOf, singleTask, type Step } from "../steps.js";
 import { currentTraceparent } from "../trace.js";
 import { Database, type DatabaseClient, type DatabasePool } from "./database.js";
@@ -12,8 +13,6 @@ import type { Log } from "./delivery.js";
 import { Relay } from "./relay.js";
 import { Router } from "./routing.js";
 import { insert, Table } from "./table.js";
-
-const ADDED_MAX = 10_000;
 
 /** The settings of an outbox. */
 export interface OutboxOptions {
@@ -27,11 +26,10 @@ export class Outbox {
   readonly table: Table;
   readonly #app: App;
   readonly #window: number;
-  readonly #added = new Set<string>();
 
   /** Relays and handles take their connections from `pool`. */
   constructor(app: App, pool: DatabasePool, { window = 10_000 }: OutboxOptions = {}) {
-    if (!isPool(pool)) throw new TypeError("expected a Pool of node-postgres");
+    if (typeof pool?.totalCount !== "number") throw new TypeError("expected a Pool of node-postgres");
     if (!Number.isSafeInteger(window) || window < 1) throw new TypeError("window must be a positive integer");
     this.table = new Table(new Database(pool));
     this.#app = app;
@@ -40,14 +38,15 @@ export class Outbox {
   }
 
   /** Inserts a task or a workflow in the transaction of `client`, without contacting the cluster. */
-  async add<R>(client: DatabaseClient & { totalCount?: never }, step: Step<R>): Promise<Handle<R>> {
+  async add<R>(client: DatabaseClient, step: Step<R>): Promise<Handle<R>> {
     const call = singleTask(step);
     if (!call) throw new TypeError("an outbox accepts a single task.step(), but no chain, group or pipe");
-    if (isPool(client)) {
+    if (typeof client?.escapeLiteral !== "function") {
       throw new TypeError(
-        "a Pool would insert the row outside your transaction: pass the client from pool.connect() that ran BEGIN",
+        "expected the client of node-postgres that ran BEGIN: a Pool would insert the row outside your transaction",
       );
     }
+    checkRanges(call.definition.kind, call.fields);
     const { codec } = call.client;
     const headers = call.client.headers(call.definition.kind);
     const task = documentOf(call, call.traceparent ?? currentTraceparent(), undefined, headers);
@@ -56,9 +55,7 @@ export class Outbox {
     // In test mode, the task must not run yet, because the caller's transaction is still open.
     const deferred = backend.defer?.({ ...task, id });
     if (deferred) return new Handle(backend, codec, deferred, deferred !== id);
-    if (typeof client?.query !== "function") throw new TypeError("expected a client of node-postgres");
     await insert(client, id, task);
-    if (this.#added.add(id).size > ADDED_MAX) this.#added.delete(this.#added.values().next().value as string);
     return new Handle(backend, codec, id);
   }
 
@@ -69,7 +66,7 @@ export class Outbox {
 
   /** @internal */
   router(settings: Settings): Router {
-    return new Router(this.table, settings, this.#added);
+    return new Router(this.table, settings);
   }
 
   /**
@@ -81,8 +78,4 @@ export class Outbox {
     this.table.database.takeOver();
     return new Relay(this.table, settings, this.#window, name, log).run(signal);
   }
-}
-
-function isPool(value: unknown): boolean {
-  return typeof (value as Partial<DatabasePool> | undefined)?.totalCount === "number";
 }

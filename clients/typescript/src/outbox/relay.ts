@@ -6,12 +6,11 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
-import { Waiter } from "../client/waiter.js";
 import { RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import { DatabaseError } from "./database.js";
 import { BATCH_BYTES_MAX, Delivery, type Log, type Rejection } from "./delivery.js";
-import { CHUNK_ROWS, type Table } from "./table.js";
+import { CHUNK_ROWS, KEEP_MS, type State, type Table } from "./table.js";
 
 const LEASE_MS = 10_000;
 const RENEW_MS = 2000;
@@ -65,11 +64,14 @@ export class Relay {
   #seq = 0;
   #isActive = false;
   #isIsolated = false;
+  #hasConnected = false;
   #cancelAt = 0;
+  #pruneAt = 0;
   #renewAt = 0;
   #reportAt = 0;
   #countAt = 0;
-  #crowdedUntil = 0;
+  /** The time until which each kind is not submitted early. */
+  readonly #crowded = new Map<string, number>();
   #checks: number | undefined;
   #standbyMs = STANDBY_MS_MIN;
   readonly #report = { lag_ms: 0, invalid: 0 };
@@ -80,7 +82,10 @@ export class Relay {
   constructor(table: Table, settings: Settings, window: number, name: string, log: Log) {
     this.#table = table;
     this.#connection = new Connection({ ...settings, requestTimeoutMs: REQUEST_MS });
-    this.#delivery = new Delivery(table, this.#connection, log, () => this.#holdLease());
+    this.#delivery = new Delivery(table, this.#connection, log, {
+      check: () => this.#holdLease(),
+      isGranted: async (kind) => (await this.#sync([kind]))?.has(kind) ?? false,
+    });
     this.#window = window;
     this.#name = name;
     this.#holder = `${name}-${this.#session.slice(0, 8)}`;
@@ -116,8 +121,8 @@ export class Relay {
       this.#log("warning", `the outbox relay will retry: ${error.message}`);
       if (error instanceof DatabaseError) {
         this.#renewAt = 0;
-        // Only the former holder reports, or a whole fleet would register.
-        if (this.#isActive) await this.#sync([]).catch(() => undefined);
+        // A standby relay leaves the report to the holder, or a whole fleet would register.
+        if (this.#isActive || !this.#hasConnected) await this.#sync([]).catch(() => undefined);
         return (this.#isActive ? REPORT_MS : this.#standbyMs) * (1 + Math.random());
       }
       // Another relay may be able to reach the cluster.
@@ -136,6 +141,7 @@ export class Relay {
     const now = performance.now();
     if (now < this.#renewAt) return;
     const { holder, checks } = await this.#table.lease(this.#holder, LEASE_MS, this.#problems()[0]);
+    this.#hasConnected = true;
     if (holder !== this.#holder) {
       const others = checks - (this.#checks ?? checks);
       this.#standbyMs = Math.min(Math.max(others * CHECK_MS, STANDBY_MS_MIN), STANDBY_MS_MAX);
@@ -156,9 +162,9 @@ export class Relay {
   async #round(): Promise<number> {
     const [table, now] = [this.#table, performance.now()];
     const ages = await table.ages();
-    const aheadMs = now < this.#crowdedUntil ? 0 : AHEAD_MS;
-    const promoted = ages.scheduled !== null && ages.scheduled >= -aheadMs ? await table.promote(aheadMs) : 0;
-    await table.prune(ages);
+    for (const [kind, until] of this.#crowded) if (until <= now) this.#crowded.delete(kind);
+    const isDue = ages.scheduled !== null && ages.scheduled >= -AHEAD_MS;
+    const promoted = isDue ? await table.promote(AHEAD_MS, [...this.#crowded.keys()]) : 0;
     const ready = promoted > 0 || ages.ready !== null ? await table.queues() : new Map<string, number[]>();
     this.#report.lag_ms = Math.round(Math.max(ages.ready ?? 0, ages.scheduled ?? 0, 0));
     if (now >= this.#countAt) {
@@ -174,13 +180,15 @@ export class Relay {
     const turns = due.slice(0, ROUND_KINDS);
     const kinds = turns.map(([kind]) => kind);
     const backlogs =
-      kinds.length > 0 || now >= this.#reportAt ? await this.#sync(kinds) : new Map<string, number>();
+      kinds.length > 0 || now >= this.#reportAt
+        ? ((await this.#sync(kinds)) ?? (await this.#backlogsOfOldCluster(kinds)))
+        : undefined;
     const ids: string[] = [];
     let hasMore = due.length > turns.length;
     for (const [kind, queue] of turns) {
       queue.turnAt = now;
       queue.rejection = undefined;
-      const backlog = backlogs.get(kind);
+      const backlog = backlogs?.get(kind);
       if (backlog === undefined) {
         this.#pause(kind, {
           message: "permission denied: the relay's token needs a submit grant",
@@ -193,19 +201,30 @@ export class Relay {
       const [picked, isCut] = await this.#pick(kind, ready.get(kind) ?? [], queue.lanes, limits);
       ids.push(...picked);
       hasMore ||= isCut && room > share;
-      if (picked.length + backlog > this.#window / 2) this.#crowdedUntil = now + AHEAD_MS;
+      if (picked.length + backlog > this.#window / 2) this.#crowded.set(kind, now + AHEAD_MS);
     }
     const { count, rejections } = await this.#delivery.deliver(ids);
     for (const [kind, rejection] of rejections) this.#pause(kind, rejection);
-    if (ages.cancelling !== null && now >= this.#cancelAt) {
-      await this.#forwardCancellations().catch((error: RequestError) => {
-        // An unavailable archive fails the requests for unknown tasks, which must not stop the relay.
-        if (error.status !== 504) throw error;
-        this.#cancelAt = performance.now() + ARCHIVE_MS;
-      });
+    if (ages.cancelling !== null && now >= this.#cancelAt) await this.#forwardCancellations();
+    for (const state of ["sent", "cancelled"] as const) {
+      // The margin collects rows for a minute.
+      if ((ages[state] ?? 0) > KEEP_MS + 60_000 && now >= this.#pruneAt) await this.#prune(state);
     }
-    if (promoted === CHUNK_ROWS || (hasMore && count > 0)) return 0;
+    if (promoted >= CHUNK_ROWS / 2 || (hasMore && count > 0)) return 0;
     return count > 0 ? BUSY_MS : IDLE_MS;
+  }
+
+  async #prune(state: State): Promise<void> {
+    const rows = await this.#table.expired(state);
+    // The handle of a merged row needs the row to find its task.
+    const merged = rows.flatMap(({ id, task_id: task }) => (task && task !== id ? { id, task } : []));
+    const [finished, isComplete] = await this.#delivery.outcomes(merged.map(({ task }) => task));
+    const kept = merged.flatMap(({ id, task }) => (finished.has(task) ? [] : id));
+    await this.#table.prune(
+      rows.map(({ id }) => id),
+      kept,
+    );
+    if (!isComplete) this.#pruneAt = performance.now() + ARCHIVE_MS;
   }
 
   /** Returns the next rows of a kind, and whether it may have more. */
@@ -238,24 +257,27 @@ export class Relay {
 
   async #forwardCancellations(): Promise<void> {
     const rows = await this.#table.cancelling();
-    if (rows.length === 0) return;
-    const ids = [...new Set(rows.map(({ id, task_id }) => task_id ?? id))];
-    const states = new Map(
-      (await new Waiter(this.#connection).fetch(ids, 0)).map(({ id, state }) => [id, state]),
-    );
+    const [states, isComplete] = await this.#delivery.outcomes(rows.map(({ id, task_id }) => task_id ?? id));
     const tasks: Record<string, string | null> = {};
-    for (const { id, task_id, age_ms } of rows) {
+    const start = performance.now();
+    for (const { id, task_id, age_ms } of rows.sort((a, b) => Number(!a.task_id) - Number(!b.task_id))) {
       const task = task_id ?? id;
       if (!states.has(task)) {
         await this.#holdLease();
         try {
-          await this.#connection.call({ method: "POST", path: `/v1/tasks/${task}/cancel`, body: "{}" });
+          await this.#connection.send({ method: "POST", path: `/v1/tasks/${task}/cancel`, body: "{}" });
         } catch (error) {
           const { status = 0, message } = error as RequestError;
-          if (![403, 404, 409].includes(status)) throw error;
+          if (![403, 404, 409, 504].includes(status)) throw error;
           if (status === 403) {
             this.#log("warning", `the outbox cannot cancel a task: ${message}`);
             this.#cancelAt = performance.now() + DENIED_MS;
+            continue;
+          }
+          if (status === 504 || (status === 404 && !isComplete)) {
+            // Only the archive can tell whether the task has existed.
+            this.#cancelAt = performance.now() + ARCHIVE_MS;
+            if (performance.now() > start + REQUEST_MS) break;
             continue;
           }
         }
@@ -266,16 +288,19 @@ export class Relay {
     await this.#table.markCancelled(tasks);
   }
 
-  /** Reports to the cluster. Returns the backlog of those `kinds` that the relay may submit. */
-  async #sync(kinds: string[]): Promise<Map<string, number>> {
+  /** Reports to the cluster. Returns the backlog of the permitted `kinds`, if the cluster provides it. */
+  async #sync(kinds: string[]): Promise<Map<string, number> | undefined> {
     this.#reportAt = performance.now() + REPORT_MS;
     // Release 0.3 rejects a session without a work grant.
     const response = await this.#connection
       .call<{ backlog?: Record<string, number> }>(this.#syncRequest(kinds, false))
       .catch(ignoring(400, 403));
-    if (response?.backlog || kinds.length === 0) return new Map(Object.entries(response?.backlog ?? {}));
-    // The backlog of a 0.3 cluster.
+    return response?.backlog && new Map(Object.entries(response.backlog));
+  }
+
+  async #backlogsOfOldCluster(kinds: string[]): Promise<Map<string, number>> {
     const backlogs = new Map(kinds.map((kind) => [kind, 0]));
+    if (kinds.length === 0) return backlogs;
     const views = await this.#connection
       .call<{ kinds?: { kind: string; queued: number; deferred: number }[] }>({
         method: "GET",

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Connection, isTransient, type Request } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
-import { RequestError, ResultExpired } from "../errors.js";
+import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
 import { Delivery } from "./delivery.js";
 import { type Found, isPending, type Table } from "./table.js";
@@ -27,14 +27,11 @@ export class Router {
   readonly #table: Table;
   readonly #cluster: Connection;
   readonly #timeoutMs: number;
-  readonly #added: ReadonlySet<string>;
 
-  /** `added` contains the IDs of the latest rows that this process has inserted. */
-  constructor(table: Table, settings: Settings, added: ReadonlySet<string>) {
+  constructor(table: Table, settings: Settings) {
     this.#table = table;
     this.#cluster = new Connection(settings);
     this.#timeoutMs = settings.requestTimeoutMs;
-    this.#added = added;
   }
 
   async call<T>(request: Request): Promise<T> {
@@ -50,26 +47,42 @@ export class Router {
         const isMissing = error.status === 404;
         if (!isMissing && !(isQuick && isTransient(error))) throw error;
         [row] = await this.#find([id], isMissing);
-        // Cancelling an unknown task normally succeeds, but this one would still run after its transaction commits.
-        if (!row && isMissing) throw this.#added.has(id) ? new ResultExpired(id) : error;
+        if (!row && isMissing) throw error;
       }
     }
-    let reason = "its row is locked";
-    if (action && isPending(row)) {
-      if (action === "/cancel") await this.#table.cancel(id);
-      else {
-        // Only the cluster stores signals, so the row is submitted without waiting for its turn.
-        const delivery = new Delivery(this.#table, this.#cluster, (_, message) => console.warn(message));
-        for (const { message } of (await delivery.deliver([id])).rejections.values()) reason = message;
-      }
+    if (action === "/cancel" && isPending(row)) {
+      await this.#table.cancel(id);
       row = (await this.#find([id], true))[0] ?? row;
+    } else if (action && isPending(row)) {
+      // Only the cluster stores signals, so the row is submitted without waiting for its turn.
+      row = await this.#deliver(id);
     }
     if (row.state === "sent")
       return this.#cluster.call({ ...request, path: `/v1/tasks/${row.task_id}${action}` });
     if (action === "" || action === "/cancel") return { ...viewOf(row), attempt_count: 0 } as T;
-    if (!isPending(row))
-      throw new RequestError(`task ${id} accepts no signals: its outbox row is ${row.state}`, 409);
-    throw new RequestError(`cannot signal task ${id}, which is still in the outbox: ${reason}`, 503);
+    throw new RequestError(`task ${id} accepts no signals: its outbox row is ${row.state}`, 409);
+  }
+
+  /** Submits a row, with retries like a request. Returns the row when it is no longer pending. */
+  async #deliver(id: string): Promise<Found> {
+    const deadline = performance.now() + this.#timeoutMs;
+    const delivery = new Delivery(this.#table, this.#cluster, (_, message) => console.warn(message));
+    for (let pauseMs = POLL_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, QUICK_MS)) {
+      const { message, isDenied } = await delivery.deliver([id]).then(
+        ({ rejections }) => [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
+        (error: unknown) => {
+          if (!(error instanceof RequestError && isTransient(error))) throw error;
+          return { message: error.message, isDenied: false };
+        },
+      );
+      const [row] = await this.#find([id], true);
+      if (row && !isPending(row)) return row;
+      if (isDenied || performance.now() + pauseMs >= deadline) {
+        const status = isDenied ? 403 : 503;
+        throw new RequestError(`cannot signal task ${id}, which is still in the outbox: ${message}`, status);
+      }
+      await sleep(pauseMs);
+    }
   }
 
   async #wait(request: Request): Promise<Waited> {

@@ -19,7 +19,7 @@ export type State = (typeof STATES)[number];
 /** The number of rows that one statement promotes or deletes. */
 export const CHUNK_ROWS = 1000;
 
-const KEEP_MS = 24 * 3_600_000;
+export const KEEP_MS = 24 * 3_600_000;
 const SWEEP_ROWS = 5000;
 const SCAN_MS = 600_000;
 
@@ -31,6 +31,7 @@ const TIME = "coalesce(done_at, due_at)";
 /** `state || ''` leaves the primary key as the only usable index. */
 const STATE = "state || ''";
 const IS_PENDING = `${STATE} IN ('scheduled', 'ready')`;
+const IS_EXPIRED = `${TIME} <= ${NOW} - ${KEEP_MS} * ${MS}`;
 const SKIP_LOCKED = "FOR UPDATE OF taskd_outbox SKIP LOCKED";
 
 const CANCEL = `UPDATE taskd_outbox
@@ -59,6 +60,8 @@ export interface Picked {
 export interface Claimed {
   id: string;
   kind: string;
+  /** Identifies this attempt, because each later one changes `attempted_at`. */
+  claim: string;
   /** The time since an earlier attempt whose outcome is unknown. */
   doubt_ms: number;
   late_ms: number;
@@ -135,28 +138,41 @@ export class Table {
     return this.#one(`SELECT ${STATES.map(oldest).join()}`);
   }
 
-  /** Makes scheduled rows ready, and returns their number. */
-  async promote(aheadMs: number): Promise<number> {
-    const statement = `UPDATE taskd_outbox SET state = 'ready' WHERE ${chunk("scheduled", aheadMs)} RETURNING 1`;
-    return (await this.database.run(statement)).length;
+  /** Makes scheduled rows ready, and returns their number. Rows of `crowded` kinds must be due. */
+  async promote(aheadMs: number, crowded: string[]): Promise<number> {
+    const horizon = `${NOW} + CASE WHEN kind IN (SELECT key FROM ${given(keys(crowded))}) THEN 0 ELSE ${aheadMs} END * ${MS}`;
+    // Each kind and priority gets an equal share, so that none waits for the backlog of another.
+    const rows = await this.database.run(`${withQueues("scheduled", "kind, priority, due_at")}, due AS (
+        SELECT kind, priority, ${horizon} AS horizon, ${CHUNK_ROWS - 1} / count(*) OVER () + 1 AS quota
+        FROM queues WHERE due_at <= ${horizon}
+      )
+      UPDATE taskd_outbox SET state = 'ready' WHERE id = ANY (ARRAY(SELECT id FROM due, LATERAL (
+        SELECT id FROM taskd_outbox
+        WHERE state = 'scheduled' AND kind = due.kind AND priority = due.priority AND due_at <= horizon
+        ORDER BY due_at LIMIT due.quota ${SKIP_LOCKED}
+      ) AS oldest)) RETURNING 1`);
+    return rows.length;
   }
 
-  async prune(ages: Ages): Promise<void> {
-    for (const state of ["sent", "cancelled"] as const) {
-      // The margin collects rows for a minute.
-      if ((ages[state] ?? 0) > KEEP_MS + 60_000)
-        await this.database.run(`DELETE FROM taskd_outbox WHERE ${chunk(state, -KEEP_MS)}`);
-    }
+  /** Returns the oldest rows that have been in a final state for a day. */
+  expired(state: State): Promise<Pick<Found, "id" | "task_id">[]> {
+    return this.database.run(`SELECT id, task_id FROM taskd_outbox WHERE state = '${state}' AND ${IS_EXPIRED}
+      ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
+  }
+
+  /** Retains the expired rows `kept` for another day, and deletes the others among `ids`. */
+  async prune(ids: string[], kept: string[]): Promise<void> {
+    const condition = `${STATE} IN ('sent', 'cancelled') AND ${IS_EXPIRED}`;
+    await this.#update(`UPDATE taskd_outbox SET done_at = ${NOW}`, keys(kept), condition);
+    await this.database.run(
+      `DELETE FROM taskd_outbox WHERE id IN (SELECT id ${select(ids)} AND ${condition} ${SKIP_LOCKED})`,
+    );
   }
 
   /** Returns the priorities of the ready rows of each kind, in descending order. */
   async queues(): Promise<Map<string, number[]>> {
-    const first = (condition: string): string =>
-      `(SELECT kind, priority FROM taskd_outbox WHERE state = 'ready' ${condition} ORDER BY 1, 2 LIMIT 1)`;
-    const rows = await this.database.run<{ kind: string; priority: number }>(`WITH RECURSIVE queues AS (
-        ${first("")} UNION ALL
-        SELECT next.* FROM queues, LATERAL ${first("AND (kind, priority) > (queues.kind, queues.priority)")} AS next
-      ) SELECT * FROM queues`);
+    const statement = `${withQueues("ready", "kind, priority")} SELECT * FROM queues`;
+    const rows = await this.database.run<{ kind: string; priority: number }>(statement);
     const queues = new Map<string, number[]>();
     for (const { kind, priority } of rows.sort((a, b) => b.priority - a.priority))
       queues.set(kind, [...(queues.get(kind) ?? []), priority]);
@@ -185,23 +201,23 @@ export class Table {
   /** Records that pending rows are about to be submitted, and returns them in order. */
   async claim(ids: string[], bytesMax: number): Promise<Claimed[]> {
     // The documents are read separately, because rows stay locked until the response has been sent.
-    const claimed = await this.database.run<Pick<Claimed, "id" | "doubt_ms">>(`
-      UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at, ${NOW})
+    const claimed = await this.database.run<Claimed>(`
+      UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at - ${MS}, ${NOW})
       WHERE id IN (SELECT id ${select(ids)} AND ${IS_PENDING} ${SKIP_LOCKED})
-      RETURNING id, ${msSince("attempted_at")} AS doubt_ms`);
-    const doubts = new Map(claimed.map(({ id, doubt_ms }) => [id, doubt_ms]));
-    const rows = await this.database.run<Omit<Claimed, "doubt_ms">>(`
+      RETURNING id, attempted_at::text AS claim, ${msSince("attempted_at")} AS doubt_ms`);
+    const claims = new Map(claimed.map((row) => [row.id, row]));
+    const rows = await this.database.run<Claimed>(`
       SELECT id, kind, ${msSince("due_at")} AS late_ms,
-        CASE WHEN octet_length(document) <= ${bytesMax} THEN document END AS document ${select([...doubts.keys()])}`);
-    const found = new Map(rows.map((row) => [row.id, { ...row, doubt_ms: doubts.get(row.id) ?? 0 }]));
+        CASE WHEN octet_length(document) <= ${bytesMax} THEN document END AS document ${select([...claims.keys()])}`);
+    const found = new Map(rows.map((row) => [row.id, { ...claims.get(row.id), ...row }]));
     return ids.flatMap((id) => found.get(id) ?? []);
   }
 
-  /** Records that the cluster has not stored the rows. */
-  unclaim(ids: string[]): Promise<void> {
+  /** Records that the cluster has not stored the rows, unless they have been claimed again. */
+  unclaim(claims: Values): Promise<void> {
     const update = `UPDATE taskd_outbox
       SET attempted_at = NULL, state = CASE state WHEN 'cancelling' THEN 'cancelled' ELSE state END`;
-    return this.#update(update, keys(ids), "task_id IS NULL");
+    return this.#update(update, claims, "task_id IS NULL AND attempted_at::text = given.value");
   }
 
   /** Records the task of each row. A cancellation in the meantime remains to be forwarded. */
@@ -261,16 +277,36 @@ export class Table {
   /** Cancels the pending or the invalid rows, and returns their number. */
   cancelAll(kind: string | undefined, invalid: boolean): Promise<number> {
     if (!invalid) return this.#sweep(CANCEL, IS_PENDING, kind);
-    return this.#sweep("UPDATE taskd_outbox SET state = 'cancelled'", `${STATE} = 'invalid'`, kind);
+    return this.#sweepInvalid("UPDATE taskd_outbox SET state = 'cancelled'", kind);
   }
 
   /** Makes the invalid rows, or those sent within `sinceMs`, pending again. Returns their number. */
   async resend(kind: string | undefined, sinceMs: number | undefined): Promise<number> {
-    if (sinceMs === undefined) return this.#sweep(RESEND, `${STATE} = 'invalid'`, kind);
-    // The period must not move while the sweep runs.
+    if (sinceMs === undefined) return this.#sweepInvalid(RESEND, kind);
+    const end = await this.#now();
+    return this.#sweep(
+      RESEND,
+      `${STATE} = 'sent' AND done_at BETWEEN ${end} - ${sinceMs} * ${MS} AND ${end}`,
+      kind,
+    );
+  }
+
+  /** Returns a fixed end for a sweep, which must not update a row twice. */
+  async #now(): Promise<string> {
     const { ms } = await this.#one<{ ms: number }>(`SELECT ${msSince(EPOCH)} AS ms`);
-    const period = `BETWEEN ${EPOCH} + ${ms - sinceMs} * ${MS} AND ${EPOCH} + ${ms + 1} * ${MS}`;
-    return this.#sweep(RESEND, `${STATE} = 'sent' AND done_at ${period}`, kind);
+    return `${EPOCH} + ${ms + 1} * ${MS}`;
+  }
+
+  /** Updates the invalid rows in short transactions, without reading other rows. */
+  async #sweepInvalid(update: string, kind: string | undefined): Promise<number> {
+    const statement = `${update} WHERE ${STATE} = 'invalid' AND id IN (
+      SELECT id FROM taskd_outbox WHERE state = 'invalid' AND ${TIME} <= ${await this.#now()}
+      AND kind || '' = coalesce(${literal(kind)}, kind) ORDER BY ${TIME} LIMIT ${SWEEP_ROWS}) RETURNING 1`;
+    for (let count = 0; ;) {
+      const { length } = await this.database.run(statement);
+      if (length === 0) return count;
+      count += length;
+    }
   }
 
   /** Updates the matching rows in short transactions. */
@@ -306,10 +342,12 @@ function msSince(time: string): string {
   return `(1000 * extract(epoch FROM ${NOW} - ${time}))::float8`;
 }
 
-/** Returns a condition for the oldest rows in a state, up to the time `offsetMs` from now. */
-function chunk(state: State, offsetMs: number): string {
-  return `id IN (SELECT id FROM taskd_outbox WHERE state = '${state}' AND ${TIME} <= ${NOW} + ${offsetMs} * ${MS}
-    ORDER BY ${TIME} LIMIT ${CHUNK_ROWS} ${SKIP_LOCKED})`;
+/** Returns the query `queues`, which reads one index entry for each kind and priority in a state. */
+function withQueues(state: State, columns: string): string {
+  const first = (condition: string): string =>
+    `(SELECT ${columns} FROM taskd_outbox WHERE state = '${state}' ${condition} ORDER BY ${columns} LIMIT 1)`;
+  return `WITH RECURSIVE queues AS (${first("")} UNION ALL
+    SELECT next.* FROM queues, LATERAL ${first("AND (kind, priority) > (queues.kind, queues.priority)")} AS next)`;
 }
 
 function keys(ids: string[]): Values {

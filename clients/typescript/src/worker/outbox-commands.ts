@@ -2,7 +2,7 @@
 
 import type { Outbox } from "../outbox/outbox.js";
 import { SCHEMA } from "../outbox/schema.js";
-import { type State, STATES, type Table } from "../outbox/table.js";
+import { KEEP_MS, type State, STATES, type Table } from "../outbox/table.js";
 import type { Runtime } from "../runtime.js";
 import { loadApp, LoadError } from "./load.js";
 import { log } from "./log.js";
@@ -38,6 +38,8 @@ export async function runOutboxCommand({
   const [, { table }] = await loadOutbox(target);
   table.database.takeOver();
   if (action === "cancel") return `cancelled ${await table.cancelAll(kind, invalid)} rows`;
+  if (sinceMs && sinceMs > KEEP_MS)
+    console.error("warning: rows that were sent more than a day ago have been deleted");
   if (action === "resend") return `${await table.resend(kind, sinceMs)} rows will be submitted again`;
   return status(table);
 }

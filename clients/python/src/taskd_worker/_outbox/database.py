@@ -156,7 +156,9 @@ class Database:
                     connection.executescript(sql)
                     return []
                 return [dict(row) for row in connection.execute(sql, values)]
-        if not isinstance(connection, _psycopg().Connection):
+        if "psycopg" not in sys.modules or not isinstance(connection, _psycopg().Connection):
+            with suppress(AttributeError):
+                connection.close()
             raise TypeError(f"expected a new psycopg 3 or sqlite3 connection, but got {type(connection)}")
         self.name = f"{connection.info.host}:{connection.info.port}/{connection.info.dbname}"
         # This keeps the settings that the application's function has made.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from .. import _json, _waiting
@@ -23,6 +23,7 @@ _BATCH_BYTES_MIN = 16 * 1024
 _DOUBT_MS = 5 * 60 * 1000
 
 _IN_DOUBT = "an earlier submission was not confirmed, and the cluster may have purged its task since then"
+_MERGED = "an earlier submission was not confirmed, and may have been merged into a task that has started"
 
 
 class _Task(NamedTuple):
@@ -38,17 +39,60 @@ class Rejection(NamedTuple):
 
 
 class Delivery:
-    def __init__(self, table: Table, client: Client, check: Callable[[], None] = lambda: None) -> None:
-        """`check` is called before each submission, and can raise an exception to prevent it."""
+    def __init__(
+        self,
+        table: Table,
+        client: Client,
+        check: Callable[[], None] = lambda: None,
+        is_granted: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        """`check` is called before each submission, and can raise an exception to prevent it.
+
+        `is_granted` returns true if the cluster confirms that the token may submit a kind.
+        """
         self._table = table
         self._client = client
         self._check = check
+        self._is_granted = is_granted
         self._bytes_max = BATCH_BYTES_MAX
+        # The claims of the current rows that the cluster cannot have stored.
+        self._absent: dict[str, str] = {}
 
     def deliver(self, ids: list[str]) -> tuple[int, dict[str, Rejection]]:
         """Returns the number of rows that were pending, and the rejections by kind. Raises `RequestError`."""
         rows = self._table.claim(ids, BATCH_BYTES_MAX) if ids else []
-        unknown = self._unknown([row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS])
+        rejections: dict[str, Rejection] = {}
+        self._absent = _first_claims(rows)
+        try:
+            self._submit(self._tasks(rows), rejections)
+        finally:
+            self._table.unclaim(self._absent)
+        return len(rows), rejections
+
+    def outcomes(self, ids: Iterable[str]) -> tuple[dict[str, _waiting.Outcome], bool]:
+        """Returns the outcomes of finished and unknown tasks, and whether all others are unfinished."""
+        found: dict[str, _waiting.Outcome] = {}
+        rest = set(ids)
+        try:
+            # While the archive is down, a response omits unknown tasks, or fails if it would be empty.
+            while rest and (more := self._client.direct.run(_waiting.outcomes(rest, None, wait=False))):
+                found |= more
+                rest -= more.keys()
+        except RequestError as error:
+            if error.status != 504:
+                raise
+            return found, False
+        return found, True
+
+    def _tasks(self, rows: list[Row]) -> list[_Task]:
+        """Returns the submissions of the valid rows, and marks the others."""
+        if repeated := [row for row in rows if row["doubt_ms"]]:
+            logger().warning(
+                "repeating %d unconfirmed submissions, such as %s", len(repeated), repeated[0]["id"]
+            )
+        old = {row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS}
+        found, is_complete = self.outcomes(old)
+        unknown = {id for id in old if not found.get(id, is_complete)}
         tasks, errors = [], {}
         for row in rows:
             try:
@@ -56,52 +100,47 @@ class Delivery:
             except (ValueError, RecursionError) as error:
                 errors[row["id"]] = str(error)
         self._mark_invalid(errors)
-        rejections: dict[str, Rejection] = {}
-        self._submit(tasks, rejections)
-        return len(rows), rejections
-
-    def _unknown(self, ids: list[str]) -> set[str]:
-        try:
-            found = self._client.direct.run(_waiting.outcomes(ids, None, wait=False)) if ids else {}
-        except RequestError as error:
-            # An unavailable archive must not stop the relay.
-            if error.status != 504:
-                raise
-            return set(ids)
-        return {id for id, outcome in found.items() if not outcome}
+        return tasks
 
     def _submit(self, tasks: list[_Task], rejections: dict[str, Rejection]) -> None:
         size = sum(len(task.body) for task in tasks)
-        if len(tasks) == 1 or (tasks and size <= self._bytes_max):
-            self._check()
-            body = b'{"tasks":[%b]}' % b",".join(task.body for task in tasks)
-            try:
-                results = self._client.direct.request(Request("POST", "/v1/tasks", body)).get("tasks")
-            except RequestError as error:
-                if error.status in (None, 408, 413, 504):
-                    # A proxy or a slow link may pass smaller requests.
-                    self._bytes_max = max(min(size, self._bytes_max) // 2, _BATCH_BYTES_MIN)
-                if error.status not in (400, 403, 409, 413):
-                    raise
-                results = None
-                if len(tasks) == 1 or (error.status == 403 and len({t.row["kind"] for t in tasks}) == 1):
-                    code = "forbidden" if error.status == 403 else None
-                    results = [{"error": {"kind": "invalid", "code": code, "message": str(error)}}] * len(
-                        tasks
-                    )
-            else:
-                self._bytes_max = min(self._bytes_max + self._bytes_max // 16, BATCH_BYTES_MAX)
-                if not isinstance(results, list) or len(results) != len(tasks):
-                    raise RequestError("the response to a submission is not from a taskd node")
-            if results:
-                self._record(tasks, results, rejections)
-                return
-        # Bisection finds the row that fails the whole request.
-        for half in (tasks[: len(tasks) // 2], tasks[len(tasks) // 2 :]) if tasks else ():
-            self._submit(half, rejections)
+        fits = len(tasks) == 1 or (tasks and size <= self._bytes_max)
+        if fits and (results := self._send(tasks, size)):
+            self._record(tasks, results, rejections)
+        elif tasks:
+            # Bisection finds the row that fails the whole request.
+            self._submit(tasks[: len(tasks) // 2], rejections)
+            self._submit(tasks[len(tasks) // 2 :], rejections)
+
+    def _send(self, tasks: list[_Task], size: int) -> list[Any] | None:
+        """Returns None if the request has to be split."""
+        self._check()
+        body, rows = b'{"tasks":[%b]}' % b",".join(task.body for task in tasks), [task.row for task in tasks]
+        for row in rows:
+            self._absent.pop(row["id"], None)
+        try:
+            results = self._client.direct.request(Request("POST", "/v1/tasks", body, once=True)).get("tasks")
+        except RequestError as error:
+            if error.status in (None, 408, 413, 504):
+                # A proxy or a slow link may pass smaller requests.
+                self._bytes_max = max(min(size, self._bytes_max) // 2, _BATCH_BYTES_MIN)
+            if error.status not in (400, 403, 409, 413):
+                raise
+            self._absent |= _first_claims(rows)
+            # The cluster also denies single tasks, for example because of a lock outside the grant.
+            kind, *others = {row["kind"] for row in rows}
+            is_kind_denied = error.status == 403 and not others and not self._is_granted(kind)
+            if len(tasks) > 1 and not is_kind_denied:
+                return None
+            code = "forbidden" if is_kind_denied else None
+            return [{"error": {"kind": "invalid", "code": code, "message": str(error)}}] * len(tasks)
+        self._bytes_max = min(self._bytes_max + self._bytes_max // 16, BATCH_BYTES_MAX)
+        if not isinstance(results, list) or len(results) != len(tasks):
+            raise RequestError("the response to a submission is not from a taskd node")
+        return results
 
     def _record(self, tasks: list[_Task], results: list[Any], rejections: dict[str, Rejection]) -> None:
-        sent, invalid, absent = {}, {}, []
+        sent, invalid = {}, {}
         for (row, _), result in zip(tasks, results, strict=True):
             if not (error := result.get("error")):
                 sent[row["id"]] = result["id"]
@@ -111,10 +150,9 @@ class Delivery:
                 invalid[row["id"]] = error["message"]
                 continue
             rejections[row["kind"]] = Rejection(error["message"], is_denied)
-            if (is_denied or error["kind"] == "full") and not row["doubt_ms"]:
-                absent.append(row["id"])
+            if is_denied or error["kind"] in ("full", "no_leader"):
+                self._absent |= _first_claims([row])
         self._table.mark_sent(sent)
-        self._table.unclaim(absent)
         self._mark_invalid(invalid)
 
     def _mark_invalid(self, errors: dict[str, str]) -> None:
@@ -122,6 +160,10 @@ class Delivery:
         self._table.mark_invalid(errors)
         for id, error in list(errors.items())[:3]:
             logger().error("outbox row %s is invalid: %s", id, error)
+
+
+def _first_claims(rows: list[Row]) -> dict[str, str]:
+    return {row["id"]: row["claim"] for row in rows if not row["doubt_ms"]}
 
 
 def _submission(row: Row, in_doubt: bool) -> bytes:
@@ -137,6 +179,8 @@ def _submission(row: Row, in_doubt: bool) -> bytes:
         raise ValueError(f"{_IN_DOUBT}; on_lost forbids a second run")
     if in_doubt:
         logger().warning("task %s may run twice: %s", row["id"], _IN_DOUBT)
+    elif row["doubt_ms"] and "unique" in task:
+        logger().warning("task %s may run twice: %s", row["id"], _MERGED)
     if "delay" in task:
         task["delay"] = f"{max(round(-row['late_ms']), 0)}ms"
     return _json.dumps({**task, "id": row["id"]}).encode()

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from .. import _json, _waiting
+from .. import _json
 from .._client import Client
 from .._endpoints import Settings
 from .._errors import RequestError
@@ -21,7 +21,7 @@ from .._log import logger
 from .._transport import Request
 from .database import DatabaseError
 from .delivery import BATCH_BYTES_MAX, Delivery, Rejection
-from .table import CHUNK_ROWS, Table
+from .table import CHUNK_ROWS, KEEP_MS, Table
 
 _LEASE_MS = 10_000
 _RENEW_SECONDS = 2.0
@@ -60,14 +60,16 @@ class Relay:
     def __init__(self, table: Table, settings: Settings, window: int, name: str) -> None:
         self._table = table
         self._client = Client(settings, _REQUEST_SECONDS)
-        self._delivery = Delivery(table, self._client, self._hold_lease)
+        self._delivery = Delivery(table, self._client, self._hold_lease, self._is_granted)
         self._window = window
         self._name = name
         self._session = os.urandom(16).hex()
         self._holder = f"{name}-{self._session[:8]}"
         self._seq = 0
-        self._is_active = self._is_isolated = False
-        self._renew_at = self._report_at = self._count_at = self._cancel_at = self._crowded_until = 0.0
+        self._is_active = self._is_isolated = self._has_connected = False
+        self._renew_at = self._report_at = self._count_at = self._cancel_at = self._prune_at = 0.0
+        # The time until which each kind is not submitted early.
+        self._crowded: dict[str, float] = {}
         self._checks: int | None = None
         self._standby_seconds = _STANDBY_SECONDS_MIN
         self._report: dict[str, Any] = {"lag_ms": 0, "invalid": 0}
@@ -108,8 +110,8 @@ class Relay:
             self._log(f"the outbox relay will retry: {error}")
             if isinstance(error, DatabaseError):
                 self._renew_at = 0
-                # Only the former holder reports, or a whole fleet would register.
-                if self._is_active:
+                # A standby relay leaves the report to the holder, or a whole fleet would register.
+                if self._is_active or not self._has_connected:
                     with suppress(RequestError):
                         self._sync([])
                 return (_REPORT_SECONDS if self._is_active else self._standby_seconds) * random.uniform(1, 2)
@@ -129,6 +131,7 @@ class Relay:
         if now < self._renew_at:
             return
         lease = self._table.lease(self._holder, _LEASE_MS, self._problem())
+        self._has_connected = True
         if lease["holder"] != self._holder:
             others = 0 if self._checks is None else lease["checks"] - self._checks
             self._standby_seconds = min(
@@ -148,11 +151,10 @@ class Relay:
     def _round(self) -> float:
         table, now = self._table, time.monotonic()
         ages = table.ages()
-        ahead_ms = 0 if now < self._crowded_until else _AHEAD_MS
+        self._crowded = {kind: until for kind, until in self._crowded.items() if until > now}
         promoted = 0
-        if ages["scheduled"] is not None and ages["scheduled"] >= -ahead_ms:
-            promoted = table.promote(ahead_ms)
-        table.prune(ages)
+        if ages["scheduled"] is not None and ages["scheduled"] >= -_AHEAD_MS:
+            promoted = table.promote(_AHEAD_MS, self._crowded)
         queues = table.queues() if promoted or ages["ready"] is not None else {}
         self._report["lag_ms"] = round(max(ages["ready"] or 0, ages["scheduled"] or 0, 0))
         if now >= self._count_at:
@@ -163,6 +165,8 @@ class Relay:
         due = sorted((kind for kind in queues if self._turns[kind] <= now), key=self._turns.__getitem__)
         kinds = due[:_ROUND_KINDS]
         backlog = self._sync(kinds) if kinds or now >= self._report_at else {}
+        if backlog is None:
+            backlog = self._backlog_of_old_cluster(kinds) if kinds else {}
         ids: list[str] = []
         has_more = len(due) > len(kinds)
         for kind in kinds:
@@ -178,21 +182,28 @@ class Relay:
             ids += picked
             has_more |= is_cut and room > share
             if len(picked) + backlog[kind] > self._window // 2:
-                self._crowded_until = now + _AHEAD_MS / 1000
+                self._crowded[kind] = now + _AHEAD_MS / 1000
         count, rejections = self._delivery.deliver(ids)
         for kind, rejection in rejections.items():
             self._pause(kind, rejection)
         if ages["cancelling"] is not None and now >= self._cancel_at:
-            try:
-                self._forward_cancellations()
-            except RequestError as error:
-                # An unavailable archive fails the requests for unknown tasks, which must not stop the relay.
-                if error.status != 504:
-                    raise
-                self._cancel_at = time.monotonic() + _ARCHIVE_SECONDS
-        if promoted == CHUNK_ROWS or (has_more and count):
+            self._forward_cancellations()
+        for state in ("sent", "cancelled"):
+            # The margin collects rows for a minute.
+            if (ages[state] or 0) > KEEP_MS + 60_000 and now >= self._prune_at:
+                self._prune(state)
+        if promoted >= CHUNK_ROWS // 2 or (has_more and count):
             return 0
         return _BUSY_SECONDS if count else _IDLE_SECONDS
+
+    def _prune(self, state: str) -> None:
+        rows = self._table.expired(state)
+        # The handle of a merged row needs the row to find its task.
+        merged = {row["id"]: row["task_id"] for row in rows if row["task_id"] not in (None, row["id"])}
+        finished, is_complete = self._delivery.outcomes(merged.values())
+        self._table.prune((row["id"] for row in rows), (id for id in merged if merged[id] not in finished))
+        if not is_complete:
+            self._prune_at = time.monotonic() + _ARCHIVE_SECONDS
 
     def _pick(self, kind: str, priorities: list[int], count: int, bytes_max: int) -> tuple[list[str], bool]:
         """Returns the next rows of a kind, and whether it may have more."""
@@ -219,20 +230,26 @@ class Relay:
     def _forward_cancellations(self) -> None:
         tasks: dict[str, str | None] = {}
         rows = self._table.cancelling()
-        ids = {row["task_id"] or row["id"] for row in rows}
-        outcomes = self._client.run(_waiting.outcomes(ids, None, wait=False)) if ids else {}
-        for row in rows:
+        outcomes, is_complete = self._delivery.outcomes(row["task_id"] or row["id"] for row in rows)
+        start = time.monotonic()
+        for row in sorted(rows, key=lambda row: not row["task_id"]):
             task = row["task_id"] or row["id"]
             if task not in outcomes:
                 self._hold_lease()
                 try:
-                    self._client.request(Request("POST", f"/v1/tasks/{task}/cancel", b"{}"))
+                    self._client.request(Request("POST", f"/v1/tasks/{task}/cancel", b"{}", once=True))
                 except RequestError as error:
-                    if error.status not in (403, 404, 409):
+                    if error.status not in (403, 404, 409, 504):
                         raise
                     if error.status == 403:
                         self._log(f"the outbox cannot cancel a task: {error}")
                         self._cancel_at = time.monotonic() + _DENIED_SECONDS
+                        continue
+                    if error.status == 504 or (error.status == 404 and not is_complete):
+                        # Only the archive can tell whether the task has existed.
+                        self._cancel_at = time.monotonic() + _ARCHIVE_SECONDS
+                        if time.monotonic() > start + _REQUEST_SECONDS:
+                            break
                         continue
             if row["task_id"] or outcomes.get(task) != {}:
                 tasks[row["id"]] = task
@@ -240,8 +257,8 @@ class Relay:
                 tasks[row["id"]] = None
         self._table.mark_cancelled(tasks)
 
-    def _sync(self, kinds: list[str], leaving: bool = False) -> dict[str, int]:
-        """Reports to the cluster. Returns the backlog of those `kinds` that the relay may submit."""
+    def _sync(self, kinds: list[str], leaving: bool = False) -> dict[str, int] | None:
+        """Reports to the cluster. Returns the backlog of the permitted `kinds`, if there is one."""
         self._seq += 1
         self._report_at = time.monotonic() + _REPORT_SECONDS
         outbox = _json.truncated(self._table.database.name, 128)
@@ -257,13 +274,15 @@ class Relay:
         deadline = time.monotonic() if leaving else None
         path, body = f"/v1/workers/{self._session}/sync", _json.dumps(request).encode()
         try:
-            backlog = self._client.request(Request("POST", path, body, deadline=deadline)).get("backlog")
+            return self._client.request(Request("POST", path, body, deadline=deadline)).get("backlog")
         except RequestError as error:
             # Release 0.3 rejects a session without a work grant.
             if error.status not in (400, 403):
                 raise
-            backlog = None
-        return self._backlog_of_old_cluster(kinds) if backlog is None and kinds else backlog or {}
+            return None
+
+    def _is_granted(self, kind: str) -> bool:
+        return kind in (self._sync([kind]) or {})
 
     def _backlog_of_old_cluster(self, kinds: list[str]) -> dict[str, int]:
         backlog = dict.fromkeys(kinds, 0)

@@ -106,22 +106,38 @@ class Router(Transport):
                 if error.status == 404:
                     raise
         assert row is not None
-        rejections = {}
-        if action and row["state"] in PENDING:
-            if action == "/cancel":
-                yield partial(self._table.cancel, id)
-            else:
-                # Only the cluster stores signals, so the row is submitted without waiting for its turn.
-                _, rejections = yield partial(Delivery(self._table, self._client).deliver, [id])
+        if action == "/cancel" and row["state"] in PENDING:
+            yield partial(self._table.cancel, id)
             row = (yield from self._find([id], True, None)).get(id, row)
+        elif action and row["state"] in PENDING:
+            # Only the cluster stores signals, so the row is submitted without waiting for its turn.
+            row = yield from self._deliver(row)
         if row["state"] == "sent":
             return (yield request._replace(path=f"/v1/tasks/{row['task_id']}{action}"))
         if action in ("", "/cancel"):
             return view_of(row)
-        if row["state"] not in PENDING:
-            raise RequestError(f"task {id} accepts no signals: its outbox row is {row['state']}", 409)
-        reason = next((rejection.message for rejection in rejections.values()), "its row is locked")
-        raise RequestError(f"cannot signal task {id}, which is still in the outbox: {reason}", 503)
+        raise RequestError(f"task {id} accepts no signals: its outbox row is {row['state']}", 409)
+
+    def _deliver(self, row: Row) -> _Route[Row]:
+        """Submits a row, with retries like a request. Returns the row when it is no longer pending."""
+        id, deadline = row["id"], time.monotonic() + self._client.timeout
+        delivery, pause = Delivery(self._table, self._client), _POLL_SECONDS_MIN
+        while True:
+            try:
+                _, rejections = yield partial(delivery.deliver, [id])
+                reason, is_denied = next(iter(rejections.values()), ("its row is locked", False))
+            except RequestError as error:
+                if not _is_transient(error):
+                    raise
+                reason, is_denied = str(error), False
+            row = (yield from self._find([id], True, deadline)).get(id, row)
+            if row["state"] not in PENDING:
+                return row
+            if is_denied or time.monotonic() + pause >= deadline:
+                message = f"cannot signal task {id}, which is still in the outbox: {reason}"
+                raise RequestError(message, 403 if is_denied else 503)
+            yield pause
+            pause = min(2 * pause, _QUICK_SECONDS)
 
     def _wait(self, request: Request) -> _Route[Any]:
         ids = json.loads(request.body)["ids"]

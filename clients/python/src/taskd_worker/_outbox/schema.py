@@ -26,6 +26,7 @@ CREATE TABLE taskd_outbox (
 )""",
     "CREATE INDEX taskd_outbox_lanes ON taskd_outbox (kind, priority, lane, due_at) WHERE state = 'ready'",
     "CREATE INDEX taskd_outbox_states ON taskd_outbox (state, coalesce(done_at, due_at))",
+    "CREATE INDEX taskd_outbox_due ON taskd_outbox (kind, priority, due_at) WHERE state = 'scheduled'",
     """\
 CREATE TABLE taskd_outbox_lease (
     id integer PRIMARY KEY CHECK (id = 1),

@@ -24,12 +24,13 @@ PENDING = ("scheduled", "ready")
 # The number of rows that one statement promotes or deletes.
 CHUNK_ROWS = 1000
 
-_KEEP_MS = 24 * 3600 * 1000
+KEEP_MS = 24 * 3600 * 1000
 _SWEEP_ROWS = 5000
 _SCAN_SECONDS = 600.0
 
 # Matches the index `taskd_outbox_states`.
 _TIME = "coalesce(done_at, due_at)"
+_IS_EXPIRED = f"{_TIME} <= {{now}} - {KEEP_MS} * {{ms}}"
 
 # Joins the keys of the JSON object `:rows`.
 _GIVEN = "FROM {pairs}(:rows) AS given WHERE taskd_outbox.id = given.key"
@@ -52,25 +53,38 @@ def _oldest(state: str) -> str:
     return f"(SELECT {_ms_since(_TIME)} FROM taskd_outbox WHERE state = '{state}' ORDER BY {_TIME} LIMIT 1)"
 
 
-def _chunk(state: str) -> str:
-    """Returns a condition for the oldest rows in a state, up to the time `:offset` from now."""
-    return f"""id IN (
-        SELECT id FROM taskd_outbox WHERE state = {state} AND {_TIME} <= {{now}} + :offset * {{ms}}
-        ORDER BY {_TIME} LIMIT {CHUNK_ROWS} {{skip_locked}})"""
+def _queues(state: str, columns: str) -> str:
+    """Returns the query `queues`, which reads one index entry for each kind and priority in a state."""
+    first = f"(SELECT {columns} FROM taskd_outbox WHERE state = '{state}' {{}} ORDER BY {columns} LIMIT 1)"
+    later = first.format("AND (kind, priority) > (queues.kind, queues.priority)")
+    return f"""WITH RECURSIVE queues AS (
+        {first.format("")} UNION ALL SELECT next.* FROM queues, LATERAL {later} AS next)"""
 
 
 _AGES = "SELECT " + ", ".join(
     f"{_oldest(state)} AS {state}" for state in ("scheduled", "ready", "cancelling", "sent", "cancelled")
 )
 
-_FIRST_QUEUE = "SELECT kind, priority FROM taskd_outbox WHERE state = 'ready' {} ORDER BY 1, 2 LIMIT 1"
-_QUEUES: Statement = {
+_HORIZON = "{now} + CASE WHEN kind IN (SELECT key FROM {pairs}(:crowded)) THEN 0 ELSE :ahead END * {ms}"
+# Each kind and priority gets an equal share, so that none waits for the backlog of another.
+_PROMOTE: Statement = {
     "postgresql": f"""
-        WITH RECURSIVE queues AS (
-            ({_FIRST_QUEUE.format("")}) UNION ALL
-            SELECT next.* FROM queues,
-            LATERAL ({_FIRST_QUEUE.format("AND (kind, priority) > (queues.kind, queues.priority)")}) AS next
-        ) SELECT * FROM queues""",
+        {_queues("scheduled", "kind, priority, due_at")}, due AS (
+            SELECT kind, priority, {_HORIZON} AS horizon, {CHUNK_ROWS - 1} / count(*) OVER () + 1 AS quota
+            FROM queues WHERE due_at <= {_HORIZON}
+        )
+        UPDATE taskd_outbox SET state = 'ready' WHERE id = ANY (ARRAY(SELECT id FROM due, LATERAL (
+            SELECT id FROM taskd_outbox
+            WHERE state = 'scheduled' AND kind = due.kind AND priority = due.priority AND due_at <= horizon
+            ORDER BY due_at LIMIT due.quota {{skip_locked}}
+        ) AS oldest)) RETURNING 1""",
+    "sqlite": f"""
+        UPDATE taskd_outbox SET state = 'ready' WHERE state = 'scheduled' AND {_TIME} <= {_HORIZON}
+        RETURNING 1""",
+}
+
+_QUEUES: Statement = {
+    "postgresql": f"{_queues('ready', 'kind, priority')} SELECT * FROM queues",
     "sqlite": "SELECT DISTINCT kind, priority FROM taskd_outbox WHERE state = 'ready'",
 }
 
@@ -166,16 +180,25 @@ class Table:
         """Returns the age of the oldest row in each state, in milliseconds. A future row's is negative."""
         return self._run(_AGES)[0]
 
-    def promote(self, ahead_ms: int) -> int:
-        """Makes scheduled rows ready, and returns their number."""
-        statement = f"""UPDATE taskd_outbox SET state = 'ready' WHERE {_chunk("'scheduled'")} RETURNING 1"""
-        return len(self._run(statement, offset=ahead_ms))
+    def promote(self, ahead_ms: int, crowded: Iterable[str]) -> int:
+        """Makes scheduled rows ready, and returns their number. Rows of `crowded` kinds must be due."""
+        return len(self._run(_PROMOTE, ahead=ahead_ms, crowded=_keys(crowded)))
 
-    def prune(self, ages: Mapping[str, float | None]) -> None:
-        for state in ("sent", "cancelled"):
-            # The margin collects rows for a minute.
-            if (ages[state] or 0) > _KEEP_MS + 60_000:
-                self._run(f"DELETE FROM taskd_outbox WHERE {_chunk(':state')}", state=state, offset=-_KEEP_MS)
+    def expired(self, state: str) -> list[Row]:
+        """Returns the oldest rows that have been in a final state for a day."""
+        statement = f"""
+            SELECT id, task_id FROM taskd_outbox WHERE state = :state AND {_IS_EXPIRED}
+            ORDER BY {_TIME} LIMIT {CHUNK_ROWS}"""
+        return self._run(statement, state=state)
+
+    def prune(self, ids: Iterable[str], kept: Iterable[str]) -> None:
+        """Retains the expired rows `kept` for another day, and deletes the others among `ids`."""
+        condition = f"state || '' IN ('sent', 'cancelled') AND {_IS_EXPIRED}"
+        self._update(
+            f"UPDATE taskd_outbox SET done_at = {{now}} {_GIVEN} AND {condition}", dict.fromkeys(kept)
+        )
+        rows = f"SELECT taskd_outbox.id {_JOIN_GIVEN} AND {condition} {{skip_locked}}"
+        self._update(f"DELETE FROM taskd_outbox WHERE id IN ({rows})", dict.fromkeys(ids))
 
     def queues(self) -> dict[str, list[int]]:
         """Returns the priorities of the ready rows of each kind, in descending order."""
@@ -192,13 +215,13 @@ class Table:
         """Records that pending rows are about to be submitted, and returns them in order.
 
         `doubt_ms` is the time since an earlier attempt whose outcome is unknown. A larger document than
-        `bytes_max` is omitted.
+        `bytes_max` is omitted. `claim` identifies this attempt, because each later one changes the time.
         """
         # The documents are read separately, because rows stay locked until the response has been sent.
         statement = f"""
-            UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at, {{now}}) WHERE id IN (
+            UPDATE taskd_outbox SET attempted_at = coalesce(attempted_at - {{ms}}, {{now}}) WHERE id IN (
                 SELECT taskd_outbox.id {_JOIN_GIVEN} AND state || '' IN {PENDING} {{skip_locked}}
-            ) RETURNING id, {_ms_since("attempted_at")} AS doubt_ms"""
+            ) RETURNING id, CAST(attempted_at AS text) AS claim, {_ms_since("attempted_at")} AS doubt_ms"""
         claimed = {row["id"]: row for row in self._run(statement, rows=_keys(ids))}
         statement = f"""
             SELECT taskd_outbox.id, kind, {_ms_since("due_at")} AS late_ms,
@@ -206,13 +229,13 @@ class Table:
         found = {row["id"]: row for row in self._run(statement, rows=_keys(claimed), bytes=bytes_max)}
         return [claimed[id] | found[id] for id in ids if id in found]
 
-    def unclaim(self, ids: Iterable[str]) -> None:
-        """Records that the cluster has not stored the rows."""
+    def unclaim(self, claims: Mapping[str, str]) -> None:
+        """Records that the cluster has not stored the rows, unless they have been claimed again."""
         statement = f"""
             UPDATE taskd_outbox SET attempted_at = NULL,
                 state = CASE state WHEN 'cancelling' THEN 'cancelled' ELSE state END
-            {_GIVEN} AND task_id IS NULL"""
-        self._update(statement, dict.fromkeys(ids))
+            {_GIVEN} AND task_id IS NULL AND CAST(attempted_at AS text) = given.value"""
+        self._update(statement, claims)
 
     def mark_sent(self, tasks: Mapping[str, str]) -> None:
         """Records the task of each row. A cancellation in the meantime remains to be forwarded."""
@@ -265,17 +288,29 @@ class Table:
     def cancel_all(self, kind: str | None, invalid: bool) -> int:
         """Cancels the pending or the invalid rows, and returns their number."""
         if invalid:
-            return sum(self._sweep("UPDATE taskd_outbox SET state = 'cancelled'", "= 'invalid'", kind))
+            return sum(self._sweep_invalid("UPDATE taskd_outbox SET state = 'cancelled'", kind))
         return sum(self._sweep(_CANCEL, f"IN {PENDING}", kind))
 
     def resend(self, kind: str | None, since_ms: int | None) -> int:
         """Makes the invalid rows, or those sent within `since_ms`, pending again. Returns their number."""
         if since_ms is None:
-            return sum(self._sweep(_RESEND, "= 'invalid'", kind))
-        # The period must not move while the sweep runs.
-        end = self._run(f"SELECT {_ms_since('{epoch}')} AS ms")[0]["ms"]
+            return sum(self._sweep_invalid(_RESEND, kind))
+        end = self._now_ms()
         sent = "= 'sent' AND done_at BETWEEN {epoch} + :start * {ms} AND {epoch} + :end * {ms}"
-        return sum(self._sweep(_RESEND, sent, kind, start=end - since_ms, end=end + 1))
+        return sum(self._sweep(_RESEND, sent, kind, start=end - since_ms, end=end))
+
+    def _now_ms(self) -> float:
+        """Returns a fixed end for a sweep, which must not update a row twice."""
+        return float(self._run(f"SELECT {_ms_since('{epoch}')} AS ms")[0]["ms"]) + 1
+
+    def _sweep_invalid(self, update: str, kind: str | None) -> Iterator[int]:
+        """Updates the invalid rows in short transactions, without reading other rows."""
+        statement = f"""{update} WHERE state || '' = 'invalid' AND id IN (
+            SELECT id FROM taskd_outbox WHERE state = 'invalid' AND {_TIME} <= {{epoch}} + :end * {{ms}}
+            AND kind || '' = coalesce(:kind, kind) ORDER BY {_TIME} LIMIT {_SWEEP_ROWS}) RETURNING 1"""
+        end = self._now_ms()
+        while count := len(self._run(statement, end=end, kind=kind)):
+            yield count
 
     def _sweep(self, update: str, state: str, kind: str | None, **values: Any) -> Iterator[int]:
         """Updates the matching rows in short transactions."""

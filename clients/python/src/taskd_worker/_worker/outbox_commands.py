@@ -7,7 +7,7 @@ import sys
 
 from .._errors import RequestError
 from .._outbox import schema
-from .._outbox.table import Table
+from .._outbox.table import KEEP_MS, Table
 from . import loading, relaying
 
 _COLUMNS = ("scheduled", "ready", "sent", "cancelling", "cancelled", "invalid")
@@ -35,6 +35,8 @@ def run(args: argparse.Namespace, name: str) -> int:
             print(f"cancelled {table.cancel_all(args.kind, args.invalid)} rows")
         else:
             since_ms = None if args.invalid else round(args.since * 1000)
+            if since_ms and since_ms > KEEP_MS:
+                print("warning: rows that were sent more than a day ago have been deleted", file=sys.stderr)
             print(f"{table.resend(args.kind, since_ms)} rows will be submitted again")
     except (loading.LoadError, RequestError) as error:
         print(f"taskd-worker: {error}", file=sys.stderr)
