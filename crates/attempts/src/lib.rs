@@ -1,12 +1,14 @@
 //! The leader's record of the attempts that may be running, and of the time for which they may run, without I/O.
 //!
 //! [`Attempts`] indexes open attempts by node and incarnation, [`Fence`] computes when a silent holder must have terminated them,
-//! and [`Sessions`] tracks the workers among the holders. The crate changes no task; the task engine acts on these records.
+//! and [`Sessions`] tracks the workers among the holders. [`retry`] decides what follows an unsuccessful attempt. The crate changes
+//! no task; the task engine acts on these records.
 
 mod attempt;
 mod attempts;
 mod checkpoints;
 mod fence;
+pub mod retry;
 mod sessions;
 
 pub use self::attempt::{Budget, Open, Sent, attempt_id};

@@ -52,7 +52,6 @@ mod effect;
 mod engine;
 mod errors;
 mod incomplete;
-mod retry;
 mod settings;
 mod waiting;
 

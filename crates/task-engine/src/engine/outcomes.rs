@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use attempts::retry::{self, FAULTS_MAX, Next};
 use attempts::{Budget, Open, Sent, attempt_id};
 use placement::Now;
 use proto::placing::NODE_LABEL;
@@ -12,7 +13,6 @@ use task_store::{EndCause, Spared, Task, Transition};
 
 use super::Engine;
 use crate::effect::{Effect, Timer};
-use crate::retry::{self, FAULTS_MAX, Next};
 
 /// Time for which a node gets no further task after it could not run one. Within that time it reports its fault itself.
 const HOLD_UNHEALTHY: Duration = Duration::from_secs(1);

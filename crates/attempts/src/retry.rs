@@ -11,11 +11,11 @@ use proto::task::{AttemptEnd, LostPolicy, Retries, TaskState};
 use task_store::Spared;
 
 /// Number of attempts that every task may lose together with their nodes, even if it allows no retries.
-pub(crate) const LOST_MAX: u32 = 3;
+const LOST_MAX: u32 = 3;
 
 /// Number of consecutive attempts that may be lost to faults of their nodes. After that the task is abandoned, because the task
 /// itself may be the reason why no node can run it.
-pub(crate) const FAULTS_MAX: u32 = 10;
+pub const FAULTS_MAX: u32 = 10;
 
 /// Number of consecutive attempts that may end because their node was stopped, without using up a retry. The bound makes sure
 /// that a task that reboots its own node comes to an end.
@@ -29,7 +29,7 @@ const SPARED_PAUSE_MS: u64 = 500;
 const SPARED_PAUSE_MS_MAX: u64 = 30_000;
 
 /// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
-pub(crate) fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
+pub fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
     spared.faults = spared.faults.saturating_add(1);
     if spared.faults >= FAULTS_MAX {
         Next::Final(TaskState::Dead)
@@ -40,7 +40,7 @@ pub(crate) fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
 
 /// Counts an attempt that ended because its node was stopped, and decides what happens to the task. Returns `None` if this has
 /// happened so often that the attempt has to count as lost.
-pub(crate) fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
+pub fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
     spared.stops = spared.stops.saturating_add(1);
     (spared.stops <= STOPS_MAX).then(|| spared_pause(spared.stops, jitter))
 }
@@ -63,7 +63,7 @@ fn shortened(pause_ms: u64, jitter: f64) -> u64 {
 
 /// The next step for a task after an attempt has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub enum Next {
     /// The task is queued immediately.
     Queue,
     /// The task is queued after a pause of this many milliseconds.
@@ -74,7 +74,7 @@ pub(crate) enum Next {
 
 /// Decides what happens to a task after a failed attempt. `failed` and `lost` are the numbers of its failed and lost attempts,
 /// including this one. `jitter` is a random number from 0 to 1 that varies the pause.
-pub(crate) fn after_failure(retries: Retries, failed: u32, lost: u32, timed_out: bool, jitter: f64) -> Next {
+pub fn after_failure(retries: Retries, failed: u32, lost: u32, timed_out: bool, jitter: f64) -> Next {
     if failed.saturating_add(lost) <= retries.max {
         Next::Pause(shortened(retries.pause_ms(failed), jitter))
     } else if timed_out {
@@ -88,7 +88,7 @@ pub(crate) fn after_failure(retries: Retries, failed: u32, lost: u32, timed_out:
 
 /// Decides what happens to a task after a lost attempt. `failed` and `lost` are the numbers of its failed and lost attempts,
 /// including this one.
-pub(crate) fn after_loss(retries: Retries, failed: u32, lost: u32, policy: LostPolicy) -> Next {
+pub fn after_loss(retries: Retries, failed: u32, lost: u32, policy: LostPolicy) -> Next {
     if policy == LostPolicy::Fail {
         Next::Final(TaskState::Lost)
     } else if failed.saturating_add(lost) <= retries.max.max(LOST_MAX) {
@@ -100,7 +100,7 @@ pub(crate) fn after_loss(retries: Retries, failed: u32, lost: u32, policy: LostP
 
 /// Returns true if the attempt was terminated because it ran for too long or made no progress. `overdue` tells whether the leader
 /// requested the termination.
-pub(crate) fn timed_out(end: &AttemptEnd, overdue: bool) -> bool {
+pub fn timed_out(end: &AttemptEnd, overdue: bool) -> bool {
     matches!(end, AttemptEnd::TimedOut | AttemptEnd::NoProgress { .. })
         || (overdue && matches!(end, AttemptEnd::Cancelled))
 }
