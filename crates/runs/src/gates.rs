@@ -38,6 +38,9 @@ pub fn signal(
     };
     let id = run.id();
     let open: Vec<_> = gates.iter().filter(|gate| !gate.state().is_final()).collect();
+    if let Some(gate) = open.first() {
+        check_unambiguous(gate, &gates, signal)?;
+    }
     let received = match open.first().and_then(|task| task.gate()) {
         Some(gate)
             if !signal.reject && !accepts_approval(gate, run.spec.owner.as_deref(), signal.by.as_deref()) =>
@@ -72,6 +75,19 @@ pub fn signal(
     };
     let Received { by, at_ms, rejected, .. } = received;
     Ok(SignalReceipt { run: id, name: signal.name.clone(), by, at_ms, rejected })
+}
+
+/// Rejects a signal that may repeat the one for an earlier node of a node-by-node run. `selected` has all gates that it could mean.
+fn check_unambiguous(open: &Task, selected: &[&Task], signal: &Signal) -> Result<(), ApiError> {
+    let Some(node) = open.step_of().and_then(|of| of.for_node.as_ref()) else { return Ok(()) };
+    if selected.iter().filter_map(|gate| gate.step_of()).all(|of| of.for_node.as_ref() == Some(node)) {
+        return Ok(());
+    }
+    let (id, name) = (open.id(), &signal.name);
+    let message = format!(
+        "the run has moved on to node {node}; to signal that node, use taskd task signal {id} {name}"
+    );
+    Err(ApiError::new(ApiErrorKind::Conflict, message))
 }
 
 /// Returns the signal that has finished a gate, with its value.

@@ -17,7 +17,7 @@ use proto::{TaskId, level};
 use task_engine::{Control, Engine, Now, invalid, log_full};
 use task_store::{BackfillRecord, EventCursor, Schedule, TaskEvent, backfill_task, schedule_key, unique_key};
 
-use crate::commands::missing;
+use crate::commands::{check_manual_start, missing};
 use crate::ticks::tick_spec;
 use crate::{Schedules, TickRange};
 
@@ -66,6 +66,9 @@ impl Schedules {
     ) -> Result<BackfillPlan, ApiError> {
         engine.require(level::FOURTH, level::BACKFILLS_ARE)?;
         let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
+        if matches!(request, BackfillRequest::Start(_)) {
+            check_manual_start(engine, schedule)?;
+        }
         let changed = match request {
             BackfillRequest::Start(new) if new.dry_run => {
                 let (record, ticks_ms) = (plan(schedule, now, new, &range)?, range.ticks_ms);

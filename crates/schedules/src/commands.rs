@@ -227,6 +227,7 @@ impl Schedules {
         if engine.db().is_reserved(id) {
             return Err(invalid("the task ID is reserved; use a random ID"));
         }
+        check_manual_start(engine, schedule)?;
         let spec = tick_spec(schedule, now.wall_ms, true);
         if let Some(waiting) = engine.db().waiting_duplicate(&spec) {
             return self.done(engine, now, name, false, Some(waiting.id()));
@@ -246,6 +247,19 @@ impl Schedules {
     ) -> Response {
         Ok(ScheduleDone { changed, schedule: Box::new(self.schedule_view(engine, now, name)?), task })
     }
+}
+
+/// Rejects a trigger or a backfill that would let its caller approve its own run. Such a run belongs to the schedule's owner.
+pub(crate) fn check_manual_start(engine: &Engine, schedule: &Schedule) -> Result<(), ApiError> {
+    let Some(name) = &schedule.spec.task.rules().job else { return Ok(()) };
+    let mut gates = engine.job(name).into_iter().flat_map(|job| &job.steps).flat_map(|step| &step.gate);
+    if !gates.any(|gate| gate.excludes_owner) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "job {name} has a step with self_approval = false, so a run must belong to the caller who starts it; use \
+         taskd job run {name}"
+    )))
 }
 
 pub(crate) fn missing(name: &ScheduleName) -> ApiError {

@@ -68,11 +68,11 @@ impl Engine {
             return Err("origin can be set only on tasks created by a schedule".to_owned());
         }
         let name = &origin.schedule;
-        let Some(schedule) = self.db.schedule(name) else { return Ok(()) };
-        // The run would hold the lock of an unrelated schedule.
-        if schedule.spec.task.rules().job != spec.rules().job {
+        // The run would hold the lock of an unrelated schedule, or escape the overlap policy of a renamed one.
+        let Some(schedule) = self.db.schedule(name).filter(|it| it.spec.task.rules().job == spec.rules().job)
+        else {
             return Err(format!("schedule {name} no longer runs this job; start a new run instead"));
-        }
+        };
         // A regular run would wait for all repetitions.
         let other = self.db.unfinished_backfills(name).find(|it| it.spec.rules().repeats.is_some());
         match other.filter(|_| schedule.spec.overlap != proto::schedule::Overlap::Allow) {

@@ -146,4 +146,21 @@ async fn a_waiting_backfill_run_absorbs_no_other_run_and_repetitions_do_not_accu
     succeeds(&cluster, &again).await;
     let second = cluster.cli(&again).await;
     assert!(second.stderr.contains("already repeating"), "{second:?}");
+
+    apply(&cluster, &config.replace("schedule.slow", "schedule.renamed")).await;
+    let renamed = cluster.cli(&again).await;
+    assert!(renamed.stderr.contains("no longer runs this job"), "{renamed:?}");
+}
+
+#[tokio::test]
+async fn a_schedule_cannot_hide_the_caller_from_a_gate_without_self_approval() {
+    let cluster = Cluster::start(1).await;
+    let config = "job.ship.step.approve = { signal = 'go', self_approval = false }\n\
+        schedule.ship = { cron = '@yearly', job = 'ship' }";
+    apply(&cluster, config).await;
+    let backfill = ["schedule", "backfill", "ship", "--from", "2020-01-01", "--to", "2020-01-01"];
+    for command in [&["schedule", "trigger", "ship"][..], &backfill] {
+        let rejected = cluster.cli(command).await;
+        assert!(rejected.stderr.contains("use taskd job run ship"), "{rejected:?}");
+    }
 }

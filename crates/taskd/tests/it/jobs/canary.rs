@@ -36,9 +36,10 @@ async fn a_release_reaches_all_nodes_only_after_another_user_has_approved_it() {
     apply(&cluster, &CANARY.replace("\"deploy\"", &format!("{deploy:?}")).replace("10m", "100ms")).await;
     let [ada, bob, eve] = [&ada, &bob, &eve].map(|(token, _)| Caller { address: &address, token });
 
-    for (reject, state, expected) in
-        [(true, "failed", &["--revert n1"][..]), (false, "succeeded", &["1.4.0 n1", "1.4.0 n2", "1.4.0 n3"])]
-    {
+    for (reject, state, expected) in [
+        (true, "failed", &["--revert n1"][..]),
+        (false, "succeeded", &["--revert n1", "1.4.0 n1", "1.4.0 n2", "1.4.0 n3"]),
+    ] {
         let run = ada.start("release", json!({ "params": { "version": "1.4.0" } })).await;
         let waiting = until("the run awaits its approval", SOON, async || {
             bob.get("/v1/jobs").await["jobs"][0]["awaiting_approval"].get(0).cloned()

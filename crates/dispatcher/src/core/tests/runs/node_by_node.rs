@@ -278,7 +278,14 @@ fn gates_pause_each_node_and_keep_its_workspace() {
                 leader.cluster.now(),
                 Signal { name: "go".to_owned(), value: "null".to_owned(), reject: false, by: None },
             );
-            leader.core().signal(now, &run.to_string(), &signal).unwrap();
+            // The run's ID selects only the first node's gate, so that a repeated request approves no further node.
+            let gate = leader.cluster.core.db().unfinished_steps(run).next().unwrap();
+            let by_run = leader.core().signal(now, &run.to_string(), &signal);
+            assert_eq!(by_run.is_ok(), *place == places[0]);
+            if let Err(error) = by_run {
+                assert!(error.message.ends_with(&format!("taskd task signal {gate} go")), "{error}");
+                leader.core().signal(now, &gate.to_string(), &signal).unwrap();
+            }
             leader.settle();
             assert_eq!(leader.node_of(&format!("b{place}")), node);
             leader.succeed_in_turn(&format!("b{place}"));
