@@ -90,6 +90,9 @@ impl Engine {
     /// The queue keys or the options of runs are invalid. See also [`check_kind`](Self::check_kind) and [`check_worker_task`](Self::check_worker_task).
     pub fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_level(spec)?;
+        if spec.rules().limits.iter().any(|limit| limit.key.starts_with('\u{1}')) {
+            return Err(crate::invalid("keys that begin with U+0001 are reserved for implicit locks"));
+        }
         let inline_max =
             if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max };
         check_record_size(spec, spec.payload.len().min(inline_max))?;

@@ -317,3 +317,12 @@ fn a_node_that_rejoins_does_not_count_as_removed() {
     leader.succeed_in_turn(&turns("n1 n2"));
     assert_eq!((leader.task(run).state(), leader.note(run)), (TaskState::Succeeded, ""));
 }
+
+#[test]
+fn a_submission_cannot_take_the_implicit_lock_of_a_job() {
+    let (mut leader, _) = begin(rolling(None));
+    let mut spec = call();
+    let limit = proto::task::Limit { key: "\u{1}job j".to_owned(), max: 1 };
+    spec.rules.get_or_insert_default().limits.push(limit);
+    assert!(leader.core().engine.check_runnable(&spec).unwrap_err().message.contains("reserved"));
+}

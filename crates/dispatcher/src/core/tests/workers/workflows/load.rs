@@ -130,7 +130,8 @@ fn fill(shop: &mut Shop) -> Vec<TaskId> {
 #[test]
 fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
     // The 64 workflows that get a pass grow by about 400 KB, whatever the budget is.
-    for (budget, queue, quota) in [(Some(1_000_000), 100_000, None), (None, 300, None), (None, 300, Some(20))] {
+    for (budget, queue, quota) in [(Some(1_000_000), 100_000, None), (None, 300, None), (None, 300, Some(20))]
+    {
         let mut shop = Shop::with(|settings| settings.queue_tasks_max = queue);
         shop.budget = budget;
         let limits = Quota { queued: quota, ..Quota::default() };
