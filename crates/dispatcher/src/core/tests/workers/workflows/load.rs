@@ -147,12 +147,16 @@ fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
             if db.open_len() == 0 {
                 break;
             }
-            // The signals arrive only once no workflow can continue without them.
-            if shop.held.is_empty() {
+            // In a full queue, the signals arrive only once no workflow can continue without them. A full log needs them
+            // promptly, because nothing bounds the growth of workflows that have begun and then wait.
+            let is_idle = shop.held.is_empty();
+            if is_idle || budget.is_some() {
                 let gates = db.in_state_from(TaskState::Blocked, 0).map(|gate| gate.id());
                 for gate in gates.collect::<Vec<_>>() {
                     shop.signal(gate, "go", "1").unwrap();
                 }
+            }
+            if is_idle {
                 shop.pass(1_000);
             }
             for attempt in Vec::from_iter(shop.held.keys().copied()) {
