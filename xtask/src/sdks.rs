@@ -20,21 +20,26 @@ const FRAMEWORKS: &str = "tests/workers/frameworks";
 const OTHER_SUITES: &str =
     "pytest --ignore test_conformance.py --ignore-glob *test_outbox* --ignore-glob *test_workflow*";
 
-/// The default suites: their names, directories and command lines. They mostly wait, so they run concurrently.
-const DEFAULT_SUITES: &[(&str, &str, &str)] = &[
-    ("Python SDK and examples", PYTHON, "pytest -c pyproject.toml . ../../examples"),
-    ("Python wheels and quick start", PYTHON, "pytest -m slow tests/test_quick_start.py"),
-    ("TypeScript SDK", TYPESCRIPT, "npm test"),
-    ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
-    ("SDK conformance", SUITES, "pytest test_conformance.py"),
-    ("outbox", SUITES, "pytest test_outbox.py"),
-    ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
-    ("workflows", SUITES, "pytest test_workflows.py"),
-    ("workflows under faults", SUITES, "pytest test_workflow_faults.py"),
-    ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
+/// The default suites: their names, directories and command lines. Those of one stage mostly wait, so they run concurrently.
+/// More of them at a time would overload two cores, and miss their deadlines.
+const STAGES: &[&[(&str, &str, &str)]] = &[
+    &[
+        ("outbox", SUITES, "pytest test_outbox.py"),
+        ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
+        ("workflows", SUITES, "pytest test_workflows.py"),
+        ("workflows under faults", SUITES, "pytest test_workflow_faults.py"),
+    ],
+    &[
+        ("Python SDK and examples", PYTHON, "pytest -c pyproject.toml . ../../examples"),
+        ("Python wheels and quick start", PYTHON, "pytest -m slow tests/test_quick_start.py"),
+        ("TypeScript SDK", TYPESCRIPT, "npm test"),
+        ("npm package and quick start", TYPESCRIPT, "npm run test:package"),
+        ("SDK conformance", SUITES, "pytest test_conformance.py"),
+        ("workers under faults, and released SDKs", SUITES, OTHER_SUITES),
+    ],
 ];
 
-/// The time limit for a default suite. Each takes less than a minute on an idle machine.
+/// The time limit for a default suite. Each takes at most three minutes on an idle machine.
 const SUITE_WITHIN: Duration = Duration::from_secs(600);
 
 /// Returns the interpreter of an environment with the Python SDK's development tools.
@@ -136,20 +141,21 @@ impl Suites {
             println!("ok: {name} ({})", stats::human(start.elapsed()));
             Ok(())
         };
-        let failed = thread::scope(|scope| {
-            let threads: Vec<_> = DEFAULT_SUITES
-                .iter()
-                .map(|&(name, dir, line)| (name, scope.spawn(move || run(name, dir, line))))
-                .collect();
-            let mut failed = Vec::new();
-            for (name, thread) in threads {
-                if let Err(error) = shell::join(thread) {
-                    eprintln!("FAILED: {name}: {error:#}");
-                    failed.push(name);
+        let mut failed = Vec::new();
+        for stage in STAGES {
+            thread::scope(|scope| {
+                let threads: Vec<_> = stage
+                    .iter()
+                    .map(|&(name, dir, line)| (name, scope.spawn(move || run(name, dir, line))))
+                    .collect();
+                for (name, thread) in threads {
+                    if let Err(error) = shell::join(thread) {
+                        eprintln!("FAILED: {name}: {error:#}");
+                        failed.push(name);
+                    }
                 }
-            }
-            failed
-        });
+            });
+        }
         ensure!(failed.is_empty(), "worker suites failed: {}", failed.join("; "));
         Ok(())
     }
