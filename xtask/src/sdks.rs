@@ -39,7 +39,7 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
     ],
 ];
 
-/// The time limit for a default suite. Each takes at most three minutes on an idle machine.
+/// The time limit for a default suite. Each takes a few minutes at most.
 const SUITE_WITHIN: Duration = Duration::from_secs(600);
 
 /// Returns the interpreter of an environment with the Python SDK's development tools.

@@ -147,7 +147,9 @@ async fn a_waiting_backfill_run_absorbs_no_other_run_and_repetitions_do_not_accu
     let second = cluster.cli(&again).await;
     assert!(second.stderr.contains("already repeating"), "{second:?}");
 
-    apply(&cluster, &config.replace("schedule.slow", "schedule.renamed")).await;
+    let file = cluster.dir.path().join("renamed.toml");
+    fs::write(&file, config.replace("schedule.slow", "schedule.renamed")).unwrap();
+    succeeds(&cluster, &["config", "apply", file.to_str().unwrap(), "--remove"]).await;
     let renamed = cluster.cli(&again).await;
     assert!(renamed.stderr.contains("no longer runs this job"), "{renamed:?}");
 }
