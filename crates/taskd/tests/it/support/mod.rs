@@ -240,12 +240,20 @@ impl Drop for Cluster {
     }
 }
 
-/// Addresses that are free and stay so: the loopback address is this process's own.
+/// Returns addresses that stay free: the loopback address is this process's own, and no port is returned twice.
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
+    static TAKEN: std::sync::Mutex<Vec<u16>> = std::sync::Mutex::new(Vec::new());
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let own = Ipv4Addr::new(127, 64 | high, middle, low);
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind((own, 0)).unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+    let (mut taken, mut addresses) = (TAKEN.lock().unwrap(), Vec::new());
+    while addresses.len() < count {
+        let address = TcpListener::bind((own, 0)).unwrap().local_addr().unwrap();
+        if !taken.contains(&address.port()) {
+            taken.push(address.port());
+            addresses.push(address.to_string());
+        }
+    }
+    addresses
 }
 
 /// What a command did.
