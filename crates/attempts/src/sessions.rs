@@ -89,6 +89,8 @@ pub struct Worker {
     pub problems: Vec<String>,
     /// The latest report, if the session is that of an outbox relay.
     pub relay: Option<Box<RelayReport>>,
+    /// True if the latest request has declared that the worker can run decisions.
+    pub runs_workflows: bool,
     /// The time at which the worker last declined each function, by the hash of its kind and name.
     declined: BTreeMap<u64, Instant>,
 }
@@ -188,6 +190,7 @@ impl Sessions {
             deferred: BTreeMap::new(),
             problems: Vec::new(),
             relay: None,
+            runs_workflows: false,
             declined: BTreeMap::new(),
         };
         self.workers.insert(id.name.clone(), worker);

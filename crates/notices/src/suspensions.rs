@@ -57,7 +57,7 @@ impl Notices {
                 *seen = Some(now.at);
                 *known
             });
-            if count >= known * GROWTH && decider.failed.saturating_add(decider.lost) >= ATTEMPTS_MIN {
+            if count >= known * GROWTH && decider.wasted_attempts() >= ATTEMPTS_MIN {
                 let workflows = if count == 1 { "workflow is" } else { "workflows are" };
                 let reason = format!("{count} {workflows} suspended; last result: {}", last_end(decider));
                 let notice = new_notice(engine, Event::Failed, subject(kind), &reason);

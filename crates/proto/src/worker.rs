@@ -97,6 +97,9 @@ pub struct SyncRequest {
     /// The state of an outbox relay. A session with this field runs no tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<Box<RelayReport>>,
+    /// True if the worker understands the `workflow` field of a start. Otherwise it receives no decisions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub workflows: bool,
 }
 
 /// The state of a relay, which submits the rows of an outbox as tasks.

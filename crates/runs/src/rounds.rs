@@ -50,7 +50,7 @@ impl Runs {
                 TaskEvent::RunRetried(id) => retried.push(*id),
                 TaskEvent::StepFinished(id) => self.ended.push(*id),
                 TaskEvent::Finished(id, _) => self.due.extend(self.workflows.finished(engine.db(), *id)),
-                TaskEvent::Moved(_, Moved { task, to: TaskState::Retrying, .. }) => {
+                TaskEvent::Moved(_, Moved { task, to: TaskState::Retrying | TaskState::Queued, .. }) => {
                     self.due.extend(self.workflows.backed_off(engine.db(), *task))
                 }
                 TaskEvent::LockReleased(key) if self.parked.contains_key(key) => {
@@ -184,8 +184,9 @@ impl Runs {
             self.roster.watch(step);
         }
         let visits = task.run.as_deref().map(|record| Visits::load(engine, id, record)).unwrap_or_default();
-        let (users, claim) = (workspaces::users(&run), engine.claim_run(now, id, deadline));
-        self.active.insert(id, Box::new(Active { run, claim, visits, users, obstacle: None }));
+        let (users, exits) = (workspaces::users(&run), workspaces::Exits::load(engine, &run));
+        let claim = engine.claim_run(now, id, deadline);
+        self.active.insert(id, Box::new(Active { run, claim, visits, users, exits, obstacle: None }));
         self.stop_steps(engine, now, id);
     }
 

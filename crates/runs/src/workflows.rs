@@ -30,7 +30,7 @@ use proto::TaskId;
 use task_engine::{Engine, RunClaim};
 use task_store::{Database, Returned, Task};
 
-use self::throttle::{Lane, Throttle};
+use self::throttle::{Lane, Stage, Throttle};
 use crate::Position;
 
 pub(crate) use self::ending::next_round;
@@ -57,7 +57,7 @@ struct Workflow {
     /// The number of tasks that can finish until the progress and the size of the history are evaluated again.
     slack: usize,
     /// The lane in which the workflow waits before it creates a task.
-    parked: Option<Lane>,
+    parked: Option<(Lane, Stage)>,
 }
 
 /// The unfinished tasks that a workflow waits for.

@@ -56,10 +56,9 @@ use proto::job::{Job, JobName};
 use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
 use rand::rngs::StdRng;
-use task_store::{Database, EventCursor, Retention, Tally, Task, Transition};
+use task_store::{ArchiveGrace, Database, EventCursor, Retention, Tally, Task, Transition};
 
 use self::backpressure::Backpressure;
-use crate::archive_grace::ArchiveGrace;
 use crate::effect::Effect;
 use crate::errors::Rejection;
 use crate::settings::Settings;

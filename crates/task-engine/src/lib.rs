@@ -45,7 +45,6 @@
 //! one without retries survives a lost node, and one that takes its nodes down comes to an end. Starts that no runner began do
 //! not count.
 
-mod archive_grace;
 mod dependency_order;
 mod describe;
 mod effect;

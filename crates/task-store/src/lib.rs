@@ -52,6 +52,9 @@ pub use database::{
 mod retention;
 pub use retention::Retention;
 
+mod archive_grace;
+pub use archive_grace::ArchiveGrace;
+
 mod shares;
 pub use shares::Shares;
 

@@ -162,6 +162,7 @@ export class Session implements PoolListener {
       wait_ms: waitMs,
       leaving,
       problems: this.#problems,
+      workflows: true,
     });
     const body = `{${this.#identity},"ends":[${ends.map(([, json]) => json).join(",")}],${fields.slice(1)}`;
     const sentAt = leaseClockMs();

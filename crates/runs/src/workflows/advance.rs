@@ -10,7 +10,7 @@ use super::ending::Conclusion;
 use super::history::History;
 use super::plan::{Action, plan};
 use super::signals::deliver_early_signal;
-use super::throttle::Lane;
+use super::throttle::{Lane, Stage};
 use super::{Awaited, Workflow, views};
 use crate::steps::create_task;
 use crate::{Position, Runs};
@@ -29,8 +29,7 @@ struct Turn<'a> {
     now: Now,
     position: Position,
     kind: &'a str,
-    /// Whether the workflow has no task yet.
-    is_new: bool,
+    stage: Stage,
     room: &'a mut u64,
     work: &'a mut usize,
 }
@@ -52,13 +51,13 @@ impl Runs {
     ) {
         let id = position.1;
         let Some(run) = engine.db().get(id) else { return };
-        let (kind, is_new) = (run.spec.kind.clone(), engine.db().steps_of(run).next().is_none());
-        let Some(action) = self.prepare_action(engine, id) else { return };
+        let kind = run.spec.kind.clone();
+        let Some((action, stage)) = self.prepare_action(engine, id) else { return };
         let Some(mut workflow) = self.workflows.active.remove(&id) else { return };
         *work = work.saturating_sub(HISTORY_WORK * (1 + workflow.slack));
         let left = workflow.parked.take();
-        left.iter().for_each(|lane| self.workflows.throttle.unpark(lane, position));
-        let turn = &mut Turn { now, position, kind: &kind, is_new, room, work };
+        left.iter().for_each(|(lane, stage)| self.workflows.throttle.unpark(lane, *stage, position));
+        let turn = &mut Turn { now, position, kind: &kind, stage, room, work };
         let parked = if let Action::Finish(conclusion) = action {
             finish(engine, now, id, *workflow, *conclusion);
             self.due.extend(self.workflows.throttle.return_pass(&kind, id));
@@ -66,21 +65,22 @@ impl Runs {
         } else {
             match self.perform(engine, turn, action) {
                 Ok(awaited) => workflow.awaited = awaited,
-                Err(lane) => (workflow.awaited, workflow.parked) = (Awaited::default(), Some(lane)),
+                Err(lane) => (workflow.awaited, workflow.parked) = (Awaited::default(), Some((lane, stage))),
             }
-            let parked = workflow.parked.clone();
+            let parked = workflow.parked.clone().map(|(lane, _)| lane);
             self.workflows.active.insert(id, workflow);
             parked
         };
-        let next = left.filter(|lane| parked.as_ref() != Some(lane));
+        let next = left.map(|(lane, _)| lane).filter(|lane| parked.as_ref() != Some(lane));
         self.due.extend(next.and_then(|lane| self.workflows.throttle.first(&lane)));
-        parked.into_iter().for_each(|lane| self.workflows.throttle.park(lane, is_new, position));
+        parked.into_iter().for_each(|lane| self.workflows.throttle.park(lane, stage, position));
     }
 
-    /// Returns the next action, after making the changes that have to precede it in the log.
-    fn prepare_action(&mut self, engine: &mut Control<'_>, id: TaskId) -> Option<Action> {
+    /// Returns the next action and the stage, after making the changes that have to precede it in the log.
+    fn prepare_action(&mut self, engine: &mut Control<'_>, id: TaskId) -> Option<(Action, Stage)> {
         let history = History::load(engine, engine.db().get(id)?)?;
         let (action, progress) = (plan(engine, &history), self.evaluate(&history));
+        let stage = engine.db().steps_of(history.run).next().map(|_| history.finished_count());
         let tasks = history.tasks().chain(history.cleanups.values().copied());
         let finished = tasks.filter(|task| task.state().is_final()).map(|task| task.id());
         let causes: Vec<_> = finished.filter(|id| engine.db().is_unwritten(*id)).collect();
@@ -91,7 +91,7 @@ impl Runs {
             engine.put_entry(Owner::Task(id), &name, &registration);
         }
         engine.annotate(id, Annotation::Progress(progress));
-        Some(action)
+        Some((action, stage))
     }
 
     /// Returns the progress of a workflow, and warns if it approaches a limit.
@@ -181,7 +181,7 @@ impl Runs {
 
     fn wait(&mut self, engine: &Engine, turn: &Turn<'_>, awaited: Awaited) -> Awaited {
         if awaited.tasks.iter().filter_map(|id| engine.db().get(*id)).all(|task| task.gate().is_some()) {
-            self.due.extend(self.workflows.throttle.return_pass(turn.kind, turn.position.1));
+            self.due.extend(self.workflows.throttle.suspend_pass(turn.now.at, turn.kind, turn.position.1));
         }
         awaited
     }
@@ -202,10 +202,12 @@ impl Runs {
             return Err(Lane::Quota(spec.kind, is_oversized));
         }
         let left = engine.admit_bytes(*turn.room, &spec, bytes).filter(|_| !engine.is_congested(&spec));
-        let is_needed = turn.is_new && engine.is_exempt(id);
-        let must_wait = turn.is_new && engine.defers_workflow(&spec);
+        let is_needed = turn.stage.is_none() && engine.is_exempt(id);
+        let must_wait = turn.stage.is_none() && engine.defers_workflow(&spec);
         let throttle = &mut self.workflows.throttle;
-        if !is_needed && (must_wait || left.is_none() && !throttle.take_pass(turn.now.at, turn.kind, id)) {
+        let mut take_pass =
+            || throttle.take_pass(turn.now.at, turn.kind, id, turn.stage, engine.is_overgrown(&spec));
+        if !is_needed && (must_wait || left.is_none() && !take_pass()) {
             return Err(Lane::Space(turn.kind.to_owned()));
         }
         *turn.room = left.unwrap_or(turn.room.saturating_sub(bytes));

@@ -171,6 +171,11 @@ impl<'a> History<'a> {
         self.steps.len() + self.registered.cleanups.len()
     }
 
+    /// Returns the number of steps that have finished.
+    pub(super) fn finished_count(&self) -> usize {
+        self.steps.iter().filter(|step| step.outcome.is_some()).count()
+    }
+
     /// Names the limit of which the workflow has used more than half.
     pub(super) fn warning(&self) -> Option<String> {
         if self.count() > STEPS_MAX / 2 {

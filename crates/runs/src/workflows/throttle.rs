@@ -1,9 +1,14 @@
 //! Limits the workflows that create tasks while the log or the queue is full.
 //!
 //! An admitted workflow must be able to finish, but the tasks of all admitted ones may not fit. So a few workflows of each kind get
-//! a *pass*, with which they exceed the limits, and the others wait in a *lane*. Those that have begun come first, because only
-//! finishing frees their space. If they occupy half of the log's reserve, no further one begins.
+//! a *pass*, with which they exceed the limits, and the others wait in a *lane*. Those that are furthest come first, because only
+//! finishing frees their space.
+//!
+//! A pass becomes *idle* while its workflow waits, and any other workflow can then take it. If all of them went on to wait, the log
+//! would grow without a bound. So once a kind is [overgrown](task_engine::Engine::is_overgrown), an idle pass goes only to a workflow
+//! that is further than its holder.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,8 +20,14 @@ use crate::Position;
 /// Number of passes for each kind.
 const PASSES_MAX: usize = 64;
 
-/// Time after which an unused pass expires, so that slow or stuck steps do not block other workflows.
-const PASS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which an unused pass becomes idle, so that slow or stuck steps do not block other workflows.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+
+/// Time after which an idle pass expires, because its holder may wait forever, or for a workflow that has no pass.
+const IDLE_MAX: Duration = Duration::from_secs(3_600);
+
+/// The number of a workflow's finished steps, or `None` if it has no task yet.
+pub(super) type Stage = Option<usize>;
 
 /// The resource that a workflow waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,39 +38,61 @@ pub(super) enum Lane {
     Quota(String, bool),
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    idle_from: Instant,
+    /// The stage at which the holder last created a task.
+    stage: Stage,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The workflows of each kind that have a pass, with the time at which it expires.
-    passes: BTreeMap<String, BTreeMap<TaskId, Instant>>,
-    /// The waiting workflows, each after a flag that is true if it has no task yet.
-    lanes: BTreeMap<Lane, BTreeSet<(bool, Position)>>,
+    /// The passes of each kind, by their holders.
+    passes: BTreeMap<String, BTreeMap<TaskId, Pass>>,
+    lanes: BTreeMap<Lane, BTreeSet<(Reverse<Stage>, Position)>>,
 }
 
 impl Throttle {
-    /// Issues or renews a pass. Returns false if all are in use.
-    pub(super) fn take_pass(&mut self, now: Instant, kind: &str, id: TaskId) -> bool {
+    /// Issues or renews a pass. Returns false if none is available.
+    pub(super) fn take_pass(
+        &mut self,
+        now: Instant,
+        kind: &str,
+        id: TaskId,
+        stage: Stage,
+        is_overgrown: bool,
+    ) -> bool {
         let passes = self.passes.entry(kind.to_owned()).or_default();
-        let is_available = passes.len() < PASSES_MAX || passes.contains_key(&id);
-        if is_available {
-            passes.insert(id, now + PASS_TIMEOUT);
+        if passes.len() >= PASSES_MAX && !passes.contains_key(&id) {
+            let idle = passes.iter().filter(|(_, pass)| pass.idle_from <= now);
+            match idle.min_by_key(|(_, pass)| pass.stage) {
+                Some((&holder, pass)) if !is_overgrown || pass.stage < stage => _ = passes.remove(&holder),
+                _ => return false,
+            }
         }
-        is_available
+        passes.insert(id, Pass { idle_from: now + IDLE_AFTER, stage });
+        true
     }
 
-    /// Releases the pass of a workflow, if it has one. Returns the workflow that can take it.
+    /// Makes the pass of a workflow idle, if it has one. Returns the workflow that is next in line for it.
+    pub(super) fn suspend_pass(&mut self, now: Instant, kind: &str, id: TaskId) -> Option<Position> {
+        self.passes.get_mut(kind)?.get_mut(&id).filter(|pass| now < pass.idle_from)?.idle_from = now;
+        self.first(&Lane::Space(kind.to_owned()))
+    }
+
+    /// Releases the pass of a finished workflow, if it has one. Returns the workflow that can take it.
     pub(super) fn return_pass(&mut self, kind: &str, id: TaskId) -> Option<Position> {
         self.passes.get_mut(kind)?.remove(&id)?;
         self.first(&Lane::Space(kind.to_owned()))
     }
 
-    pub(super) fn park(&mut self, lane: Lane, is_new: bool, position: Position) {
-        self.lanes.entry(lane).or_default().insert((is_new, position));
+    pub(super) fn park(&mut self, lane: Lane, stage: Stage, position: Position) {
+        self.lanes.entry(lane).or_default().insert((Reverse(stage), position));
     }
 
-    pub(super) fn unpark(&mut self, lane: &Lane, position: Position) {
+    pub(super) fn unpark(&mut self, lane: &Lane, stage: Stage, position: Position) {
         if let Some(waiting) = self.lanes.get_mut(lane) {
-            waiting.remove(&(false, position));
-            waiting.remove(&(true, position));
+            waiting.remove(&(Reverse(stage), position));
         }
     }
 
@@ -70,10 +103,37 @@ impl Throttle {
     /// Removes the expired passes, and returns the first workflow of each lane. Each workflow that leaves a lane wakes the next.
     pub(super) fn scan(&mut self, now: Instant) -> impl Iterator<Item = Position> {
         self.passes.retain(|_, passes| {
-            passes.retain(|_, until| now < *until);
+            passes.retain(|_, pass| now < pass.idle_from + IDLE_MAX);
             !passes.is_empty()
         });
         self.lanes.retain(|_, waiting| !waiting.is_empty());
         self.lanes.keys().filter_map(|lane| self.first(lane))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overgrown_kind_passes_idle_passes_only_forward_until_they_expire() {
+        let (mut throttle, start) = (Throttle::default(), Instant::default());
+        let id = |number: usize| TaskId::from_u128(number as u128);
+        for number in 0..PASSES_MAX {
+            assert!(throttle.take_pass(start, "k", id(number), Some(2), true));
+        }
+        assert!(!throttle.take_pass(start, "k", id(100), Some(9), false));
+        assert!(throttle.take_pass(start, "other", id(100), None, true));
+
+        let idle = start + IDLE_AFTER;
+        assert!(!throttle.take_pass(idle, "k", id(101), Some(2), true));
+        assert!(throttle.take_pass(idle, "k", id(102), Some(3), true));
+        assert!(throttle.take_pass(idle, "k", id(103), Some(1), false));
+
+        throttle.return_pass("k", id(102));
+        assert!(throttle.take_pass(idle, "k", id(104), Some(0), true));
+        assert!(!throttle.take_pass(idle, "k", id(105), Some(0), true));
+        assert_eq!(throttle.scan(idle + IDLE_MAX).count(), 0);
+        assert!(throttle.take_pass(idle + IDLE_MAX, "k", id(105), Some(0), true));
     }
 }

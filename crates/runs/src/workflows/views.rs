@@ -27,8 +27,8 @@ const KINDS_MAX: usize = 8;
 
 /// Returns the number of finished steps, and the condition that needs attention. It contains no data of the workflow.
 pub(super) fn progress(history: &History<'_>) -> Progress {
-    let finished = history.steps.iter().filter(|step| step.outcome.is_some()).count();
-    let mut message = format!("{finished} of {}", text::plural(history.steps.len(), "step"));
+    let mut message =
+        format!("{} of {}", history.finished_count(), text::plural(history.steps.len(), "step"));
     message.extend(history.warning().map(|warning| format!(", {warning}")));
     let mut open = history.steps.iter().filter(|step| step.outcome.is_none());
     if suspending(history).is_some() {
@@ -47,8 +47,12 @@ fn suspending<'a>(history: &History<'a>) -> Option<&'a Task> {
     history.decider.filter(|task| task.suspends_workflow())
 }
 
+const fn is_declined(decider: &Task) -> bool {
+    decider.failed == 0 && decider.lost <= 1
+}
+
 fn suspension(decider: &Task) -> String {
-    let attempts = text::plural((decider.failed as usize).saturating_add(decider.lost as usize), "attempt");
+    let attempts = text::plural(decider.wasted_attempts() as usize, "attempt");
     format!(
         "the workflow is suspended after {attempts} to decide its next step; last result: {}",
         last_end(decider)
@@ -65,7 +69,12 @@ pub(crate) fn why(
 ) -> Option<Reason> {
     let (workflow, history) = (workflows.active.get(&run.id())?, History::load(engine, run)?);
     if let Some(decider) = suspending(&history) {
-        let hint = format!("correct the code and restart the workers; see taskd task show {}", decider.id());
+        let remedy = if is_declined(decider) {
+            "deploy the version of the code that started the workflow, or a later one"
+        } else {
+            "correct the code and restart the workers"
+        };
+        let hint = format!("{remedy}; see taskd task show {}", decider.id());
         return Some((suspension(decider), Some(hint)));
     }
     let lead = match ending(engine, &history) {
@@ -77,9 +86,8 @@ pub(crate) fn why(
         }
         Some(_) => "the workflow is finishing".to_owned(),
         None => {
-            let finished = history.steps.iter().filter(|step| step.outcome.is_some()).count();
             let warning = history.warning().map(|warning| format!(" ({warning})")).unwrap_or_default();
-            format!("{} finished{warning}", text::plural(finished, "step"))
+            format!("{} finished{warning}", text::plural(history.finished_count(), "step"))
         }
     };
     let open = engine.db().unfinished_steps(run.id()).filter_map(|id| engine.db().get(id));
@@ -88,10 +96,10 @@ pub(crate) fn why(
         (!workflow.awaited.tasks.contains(&task.id()), !needs_signal, task.order())
     };
     let (why, hint) = match (&workflow.parked, open.min_by_key(rank)) {
-        (Some(Lane::Quota(kind, _)), _) => {
+        (Some((Lane::Quota(kind, _), _)), _) => {
             (format!("the next step waits for the quota of kind {kind:?}"), "taskd quota list".to_owned())
         }
-        (Some(Lane::Space(_)), _) => (
+        (Some((Lane::Space(_), _)), _) => (
             "the task log or the queue is full, so the workflow waits for others of its kind".to_owned(),
             "taskd cluster status".to_owned(),
         ),
@@ -116,8 +124,9 @@ pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
     engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
         let subject = if count == 1 { "workflow" } else { "workflows" };
         let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
+        let cause = if is_declined(decider) { "workers lack the necessary code" } else { "code fails" };
         let hint = format!("see taskd task why {}", decider.step_of()?.run);
-        Some(finding(format!("{count} {subject} of kind {kind:?} {verb} code fails"), Some(hint), None))
+        Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
     })
 }
 

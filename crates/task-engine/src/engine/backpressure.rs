@@ -83,7 +83,10 @@ impl Engine {
             self.db.expected_result_bytes(task)?;
         }
         // The search for blockers cannot cover all workflows, so a few of their steps always run.
-        if task.is_in_workflow() && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE {
+        if task.is_in_workflow()
+            && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE
+            && !self.is_overgrown(&task.spec)
+        {
             return None;
         }
         let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
@@ -99,6 +102,12 @@ impl Engine {
     pub fn defers_workflow(&self, decision: &TaskSpec) -> bool {
         let account = self.db.balance(Account::in_log(decision));
         self.is_crowded_by(account.pinned_bytes + account.open_bytes)
+    }
+
+    /// Returns true if the workflows in the account of `spec` have grown so far that they may continue only as others finish.
+    pub fn is_overgrown(&self, spec: &TaskSpec) -> bool {
+        self.space().is_some_and(|it| it.used > it.budget + it.reserve.max(it.budget / 2))
+            && self.defers_workflow(spec)
     }
 
     /// Returns true if no further workflow may begin in an account whose workflows have grown by `bytes`.

@@ -173,13 +173,14 @@ impl Engine {
             leaving,
             problems,
             relay,
+            workflows,
             ..
         } = std::mem::take(&mut sync.request);
         let id = &sync.id.clone();
         let Some(worker) = self.sessions.get_mut(&id.name) else { return };
         (worker.seq, worker.seen) = (seq, now.at);
         worker.problems = problems.iter().take(PROBLEMS_MAX).map(|text| one_line(text)).collect();
-        worker.relay = relay;
+        (worker.relay, worker.runs_workflows) = (relay, workflows);
         worker.is_leaving |= leaving;
         let is_leaving = worker.is_leaving;
         self.renew_lease(now, id);

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Task, compact};
 
+/// Number of attempts after which a declined decision suspends its workflow. The SDKs' delays add up to about a minute.
+const DECLINED_MAX: u32 = 20;
+
 /// The stored state of a run. Everything else follows from its definition and from the tasks of its steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
@@ -98,9 +101,19 @@ impl Task {
         self.step_of().is_some_and(|of| of.workflow.is_some() && of.step.is_empty())
     }
 
-    /// Returns true if the task is a decision that keeps failing. One lost attempt is usually not the fault of the code.
+    /// Returns true if the task is a decision that keeps failing, or that all workers keep declining. One lost attempt is usually
+    /// not the fault of the code.
     pub fn suspends_workflow(&self) -> bool {
-        (self.failed > 0 || self.lost > 1) && !self.state().is_final() && self.is_decision()
+        (self.failed > 0 || self.wasted_attempts() > 1) && !self.state().is_final() && self.is_decision()
+    }
+
+    /// Returns the number of a decision's unsuccessful attempts. Declined ones count once a rolling deployment cannot explain them.
+    pub const fn wasted_attempts(&self) -> u32 {
+        if self.attempt_count > DECLINED_MAX {
+            self.attempt_count
+        } else {
+            self.failed.saturating_add(self.lost)
+        }
     }
 
     /// Returns the position of the first outcome of a workflow's task, in the same sequence as [`order`](Self::order). Unlike a

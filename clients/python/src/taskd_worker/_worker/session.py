@@ -74,7 +74,7 @@ class Session:
         self.held: dict[Key, dict[str, Any]] = {}
         """The running attempts, with their latest progress and checkpoint."""
         self.ends: dict[Key, bytes] = {}
-        self._identity: dict[str, object] = {"name": name, "labels": labels}
+        self._identity: dict[str, object] = {"name": name, "labels": labels, "workflows": True}
         self._encoded_identity: tuple[Sequence[str], bytes] | None = None
         self._seq = 0
         self._renew_only = False

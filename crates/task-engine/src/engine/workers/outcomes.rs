@@ -114,20 +114,33 @@ impl Engine {
             WorkerOutcome::Lost => (EndCause::LostByWorker.to_end(Some(&message())), Budget::Counts),
             WorkerOutcome::Released => (EndCause::ReleasedByWorker.to_end(detail.as_deref()), Budget::Moved),
             WorkerOutcome::Declined => {
-                if let Some((worker, task)) = self.sessions.get_mut(&id.name).zip(self.db.get(attempt.task)) {
-                    worker.decline(&task.spec, now.at);
-                }
-                // If the task waits, the worker can continue with other tasks.
-                if delay_ms.is_none_or(|ms| Duration::from_millis(ms) < DECLINED_PAUSE) {
-                    self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
-                }
                 let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
-                self.never_started(now, attempt, &format!("the worker declined the attempt{detail}"));
+                self.decline(now, id, attempt, delay_ms, &format!("the worker declined the attempt{detail}"));
                 return true;
             }
         };
         self.finish_attempt(now, attempt, outcome, budget);
         true
+    }
+
+    /// Queues an attempt again after `delay_ms`, preferably for another worker.
+    pub(super) fn decline(
+        &mut self,
+        now: Now,
+        id: &WorkerId,
+        attempt: AttemptId,
+        delay_ms: Option<u64>,
+        reason: &str,
+    ) {
+        if let Some((worker, task)) = self.sessions.get_mut(&id.name).zip(self.db.get(attempt.task)) {
+            worker.decline(&task.spec, now.at);
+        }
+        // If the task waits, the worker can continue with other tasks.
+        if delay_ms.is_none_or(|ms| Duration::from_millis(ms) < DECLINED_PAUSE) {
+            self.fleet.hold(&id.name, now.at + DECLINED_PAUSE, now.at);
+        }
+        self.attempts.set_retry_after(attempt, delay_ms);
+        self.never_started(now, attempt, reason);
     }
 
     /// Returns the record of an attempt's error, with its log records if the task log has room for them.

@@ -65,7 +65,11 @@ impl Engine {
             // The node has authorized the kinds of this request, not those of earlier ones.
             let runs_kind =
                 self.fleet.get(&id.name).is_some_and(|it| it.capacity.kinds.contains(&task.spec.kind));
-            if runs_kind && self.is_wanted(id, attempt) {
+            // An older SDK would run a plain task of the same kind instead of the decision.
+            if task.is_decision() && !self.sessions.get(&id.name).is_some_and(|it| it.runs_workflows) {
+                let delay_ms = 1_000 * u64::from(1 + attempt.number / 5).min(60);
+                self.decline(now, id, attempt, Some(delay_ms), "the worker's SDK does not support workflows");
+            } else if runs_kind && self.is_wanted(id, attempt) {
                 starts.push(attempt);
             } else if is_unsent {
                 self.never_started(now, attempt, "the attempt was no longer needed");

@@ -17,6 +17,7 @@ impl Worker<'_> {
         self.seq += 1;
         let request = json!({
             "seq": self.seq, "name": "w", "kinds": ["shop.order", "shop.charge"], "slots": 1, "ends": ends,
+            "workflows": true,
             "wait_ms": if ends.is_empty() { 1_000 } else { 0 },
         });
         self.caller.post(&format!("/v1/workers/{:032x}/sync", 1), request, 200).await

@@ -98,6 +98,7 @@ impl Shop {
         });
         let mut worker = Worker::new("w", 256);
         worker.request.kinds.push(ORDER.to_owned());
+        worker.request.workflows = true;
         Self { leader, worker, held: BTreeMap::new(), budget: None }
     }
 

@@ -10,6 +10,7 @@ use proto::worker::WorkerOutcome;
 use proto::workflow::{Continuation, Decision, Replay};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use task_store::Database;
 
 use super::fixture::{
     ORDER, Shop, cleanup, decision, fail, name_of, outcomes, run, signal, sleep, step, succeed, workflow,
@@ -127,48 +128,78 @@ fn fill(shop: &mut Shop) -> Vec<TaskId> {
     (1..5_000).map(|n| TaskId::from_u128(n << 64)).take_while(submit).collect()
 }
 
+/// Runs the workflows until all `count` have succeeded, and calls `check` in each round. The signals arrive only once no workflow
+/// can continue without them.
+fn finish_with_late_signals(shop: &mut Shop, count: usize, result_bytes: usize, check: impl Fn(&Database)) {
+    for round in 0.. {
+        let db = shop.leader.core.db();
+        let why = || db.iter().find(|it| !it.state().is_final()).map(|it| shop.leader.why(it.id()));
+        assert!(round < 20_000, "{:?}", why());
+        check(db);
+        if db.open_len() == 0 {
+            break;
+        }
+        if shop.held.is_empty() {
+            // Passes become idle in this time.
+            shop.pass(6_000);
+        }
+        if shop.held.is_empty() {
+            let gates = shop.leader.core.db().in_state_from(TaskState::Blocked, 0).map(|gate| gate.id());
+            for gate in gates.collect::<Vec<_>>() {
+                shop.signal(gate, "go", "1").unwrap();
+            }
+        }
+        for attempt in Vec::from_iter(shop.held.keys().copied()) {
+            execute(shop, attempt, WorkerOutcome::Succeeded, result_bytes);
+        }
+        shop.settle();
+    }
+    let ended = shop.leader.core.engine.take_tally().0.ended;
+    assert_eq!(ended[ORDER], [(TaskState::Succeeded, count as u64)].into());
+}
+
 #[test]
 fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
-    // The 64 workflows that get a pass grow by about 400 KB, whatever the budget is.
+    // The 64 workflows that have a pass grow by about 400 KB, whatever the budget is.
     for (budget, queue, quota) in [(Some(1_000_000), 100_000, None), (None, 300, None), (None, 300, Some(20))]
     {
         let mut shop = Shop::with(|settings| settings.queue_tasks_max = queue);
         shop.budget = budget;
         let limits = Quota { queued: quota, ..Quota::default() };
         shop.leader.core.engine.change_quotas(&[KIND], |settings| settings.set_quota(KIND, Some(limits)));
-        let count = fill(&mut shop).len() as u64;
+        let count = fill(&mut shop).len();
         assert!((200..4_999).contains(&count), "{count}");
-        for round in 0.. {
-            let db = shop.leader.core.db();
-            let why = || db.iter().find(|it| !it.state().is_final()).map(|it| shop.leader.why(it.id()));
-            assert!(round < 20_000, "{:?}", why());
+        finish_with_late_signals(&mut shop, count, 200, |db| {
             assert!(budget.is_none_or(|budget| db.required_bytes() < budget * 2), "{}", db.required_bytes());
             assert!(quota.is_none_or(|max| db.used(KIND).queued <= max + 64));
-            if db.open_len() == 0 {
-                break;
-            }
-            // In a full queue, the signals arrive only once no workflow can continue without them. A full log needs them
-            // promptly, because nothing bounds the growth of workflows that have begun and then wait.
-            let is_idle = shop.held.is_empty();
-            if is_idle || budget.is_some() {
-                let gates = db.in_state_from(TaskState::Blocked, 0).map(|gate| gate.id());
-                for gate in gates.collect::<Vec<_>>() {
-                    shop.signal(gate, "go", "1").unwrap();
-                }
-            }
-            if is_idle {
-                shop.pass(1_000);
-            }
-            for attempt in Vec::from_iter(shop.held.keys().copied()) {
-                execute(&mut shop, attempt, WorkerOutcome::Succeeded, 200);
-            }
-            shop.settle();
-        }
-        assert_eq!(
-            shop.leader.core.engine.take_tally().0.ended[ORDER],
-            [(TaskState::Succeeded, count)].into()
-        );
+        });
     }
+}
+
+#[test]
+fn workflows_that_began_in_an_empty_log_grow_within_a_bound_and_lose_no_result() {
+    const BUDGET: u64 = 4_000_000;
+    let mut shop = Shop::new();
+    // Their first steps exist before the log is full, and their results do not fit into it.
+    for number in 1..=1_500 {
+        shop.leader.submit(workflow());
+        if number % 100 == 0 {
+            shop.worker.request.kinds.retain(|kind| kind == ORDER);
+            shop.settle();
+            while !shop.held.is_empty() {
+                for attempt in Vec::from_iter(shop.held.keys().copied()) {
+                    execute(&mut shop, attempt, WorkerOutcome::Succeeded, 0);
+                }
+                shop.settle();
+            }
+        }
+    }
+    shop.worker.request.kinds.push(KIND.to_owned());
+    (shop.budget, shop.worker.request.slots) = (Some(BUDGET), 32);
+    shop.settle();
+    finish_with_late_signals(&mut shop, 1_500, 4_000, |db| {
+        assert!(db.required_bytes() < BUDGET * 2, "{}", db.required_bytes());
+    });
 }
 
 #[test]

@@ -242,6 +242,42 @@ fn a_bug_that_suspends_many_workflows_is_reported_once_and_a_fix_continues_them(
 }
 
 #[test]
+fn a_workflow_is_suspended_while_its_workers_have_older_code_or_an_older_sdk() {
+    for supports_workflows in [true, false] {
+        let mut shop = Shop::new();
+        let route = Route { events: [Event::Failed].into(), ..Route::default() };
+        let workload = Workload { routes: [("ops".to_owned(), route)].into(), ..Workload::default() };
+        let revision = ConfigRevision { number: 1, applied_ms: 1 };
+        let configuration = Configuration { revision, owner: None, workload, again: false };
+        shop.leader.core.configure(shop.leader.now(), configuration, &mut 1_000_000).unwrap();
+        shop.worker.request.workflows = supports_workflows;
+        let id = shop.submit(workflow());
+        for second in 0..90 {
+            assert!(supports_workflows || shop.held.is_empty());
+            for attempt in Vec::from_iter(shop.held.keys().copied()) {
+                shop.end_attempt(attempt, WorkerOutcome::Declined).retry_after_ms = Some(2_000);
+            }
+            shop.pass(1_000);
+            // A rolling deployment causes no alert.
+            assert!(second > 30 || shop.leader.core.db().suspended_workflows().count() == 0);
+        }
+        let core = &shop.leader.core;
+        let [notice] = &core.notices().notices_of("ops")[..] else { panic!("one notice") };
+        assert!(notice.reason.starts_with("1 workflow is suspended"), "{notice:?}");
+        let problems = core.stalled_work(shop.leader.now()).unwrap().worker_problems;
+        assert!(problems[0].problem.ends_with("its workers lack the necessary code"), "{problems:?}");
+        let cause = if supports_workflows { "declined" } else { "SDK does not support workflows" };
+        assert!(shop.leader.why(id).contains(cause), "{}", shop.leader.why(id));
+        assert_eq!(shop.task(id).progress().unwrap().message.as_deref(), Some("0 of 0 steps; suspended"));
+
+        shop.worker.request.workflows = true;
+        shop.pass(10_000);
+        shop.decide(succeed("1"));
+        assert_eq!(shop.task(id).state(), TaskState::Succeeded);
+    }
+}
+
+#[test]
 fn a_workflow_starts_only_while_its_kind_its_lock_and_its_unique_key_are_free() {
     let changes: [fn(&mut TaskSpec); 2] = [
         |spec| spec.rules.get_or_insert_default().limits = vec![Limit { key: "k".to_owned(), max: 1 }],

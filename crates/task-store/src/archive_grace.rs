@@ -16,7 +16,7 @@ const GROWTH: u64 = 16;
 
 /// The current burst: the time from which the backlog has exceeded its limit, until it has fallen to half of it.
 #[derive(Debug, Default)]
-pub(crate) struct ArchiveGrace(Option<Burst>);
+pub struct ArchiveGrace(Option<Burst>);
 
 #[derive(Debug)]
 struct Burst {
@@ -27,12 +27,12 @@ struct Burst {
 
 impl ArchiveGrace {
     /// Records that a batch has been archived.
-    pub(crate) fn archived(&mut self, now: Instant) {
+    pub fn archived(&mut self, now: Instant) {
         self.0.iter_mut().for_each(|burst| burst.archived_at = now);
     }
 
     /// Returns true if retention should wait, given the size and the limit of the backlog.
-    pub(crate) fn applies(&mut self, now: Instant, bytes: u64, bytes_max: u64, log: &LogStatus) -> bool {
+    pub fn applies(&mut self, now: Instant, bytes: u64, bytes_max: u64, log: &LogStatus) -> bool {
         self.0.take_if(|_| bytes <= bytes_max / 2);
         if bytes <= bytes_max {
             return false;
