@@ -27,7 +27,11 @@ const STAGES: &[&[(&str, &str, &str)]] = &[
         ("outbox", SUITES, "pytest test_outbox.py"),
         ("outbox under faults", SUITES, "pytest test_outbox_faults.py"),
         ("workflows", SUITES, "pytest test_workflows.py"),
-        ("workflows under faults", SUITES, "pytest test_workflow_faults.py"),
+        (
+            "workflows under faults, and with snapshots, the archive and hooks",
+            SUITES,
+            "pytest test_workflow_faults.py test_workflow_operations.py",
+        ),
     ],
     &[
         ("Python SDK and examples", PYTHON, "pytest -c pyproject.toml . ../../examples"),

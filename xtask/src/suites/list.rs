@@ -139,6 +139,8 @@ pub(super) const SUITES: &[Suite] = &[
         "10,000 worker tasks through HAProxy under faults"),
     suite("workflow-faults", 3, 100, Production, "test --workers --long test_workflow_faults.py",
         "1,000 workflows through worker kills, leader changes, a retention of ten and a deployment"),
+    suite("workflow-scale", 3, ALONE, Production, "test --workers --long test_workflow_scale.py",
+        "40,000 waiting workflows, and a leader crash"),
     suite("frameworks", 5, 120, Production, "test --workers --long test_frameworks.py",
         "Flask, Django, FastAPI and NestJS through a PostgreSQL restart and a rolling deployment"),
     suite("worker-scale", 1, ALONE, Production, "test --workers --long test_scale.py",
