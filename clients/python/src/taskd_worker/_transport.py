@@ -7,12 +7,13 @@ therefore share their logic.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from ._errors import RequestError
 
+S = TypeVar("S")
 T = TypeVar("T")
 
 
@@ -67,30 +68,40 @@ class Transport(ABC):
 
     def run(self, operation: Operation[T]) -> T:
         reject_in_workflow()
-        try:
-            request = next(operation)
-            while True:
-                try:
-                    response = self.request(request)
-                except RequestError as error:
-                    request = operation.throw(error)
-                else:
-                    request = operation.send(response)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
+        return drive(operation, self.request)
 
     async def arun(self, operation: Operation[T]) -> T:
         reject_in_workflow()
-        try:
-            request = next(operation)
-            while True:
-                try:
-                    response = await self.arequest(request)
-                except RequestError as error:
-                    request = operation.throw(error)
-                else:
-                    request = operation.send(response)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
+        return await adrive(operation, self.arequest)
+
+
+def drive(steps: Generator[S, Any, T], perform: Callable[[S], object]) -> T:
+    """Performs each step of a generator, and resumes the generator with the result or the `RequestError`."""
+    try:
+        step = next(steps)
+        while True:
+            try:
+                response = perform(step)
+            except RequestError as error:
+                step = steps.throw(error)
+            else:
+                step = steps.send(response)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+
+
+async def adrive(steps: Generator[S, Any, T], perform: Callable[[S], Awaitable[object]]) -> T:
+    """The async variant of `drive`."""
+    try:
+        step = next(steps)
+        while True:
+            try:
+                response = await perform(step)
+            except RequestError as error:
+                step = steps.throw(error)
+            else:
+                step = steps.send(response)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from .. import _json
 from .._errors import RequestError
-from .._transport import Request, Transport
+from .._transport import Request, Transport, adrive, drive
 from .database import TIMEOUT_SECONDS, Row
 from .delivery import Delivery
 from .table import PENDING, Table
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# Yields requests, blocking calls and pauses in seconds.
-_Route = Generator[Request | Callable[[], object] | float, Any, T]
+# A request, a blocking call or a pause in seconds.
+_Step = Request | Callable[[], object] | float
+_Route = Generator[_Step, Any, T]
 
 _TASK_PATH = re.compile(r"/v1/tasks/([0-9a-f]{32})(/cancel|/signals/.+)?")
 
@@ -56,37 +57,20 @@ class Router(Transport):
         self._client = client
 
     def request(self, request: Request) -> dict[str, Any]:
-        route = self._route(request)
-        resume: Callable[[], Any] = partial(next, route)
-        while True:
-            try:
-                step = resume()
-            except StopIteration as stop:
-                return dict(stop.value)
-            try:
-                if isinstance(step, Request):
-                    resume = partial(route.send, self._client.direct.request(step))
-                else:
-                    resume = partial(route.send, (step if callable(step) else partial(time.sleep, step))())
-            except RequestError as error:
-                resume = partial(route.throw, error)
+        return dict(drive(self._route(request), self._perform))
 
     async def arequest(self, request: Request) -> dict[str, Any]:
-        route = self._route(request)
-        resume: Callable[[], Any] = partial(next, route)
-        while True:
-            try:
-                step = resume()
-            except StopIteration as stop:
-                return dict(stop.value)
-            try:
-                if isinstance(step, Request):
-                    resume = partial(route.send, await self._client.direct.arequest(step))
-                else:
-                    pending = asyncio.to_thread(step) if callable(step) else asyncio.sleep(step)
-                    resume = partial(route.send, await pending)
-            except RequestError as error:
-                resume = partial(route.throw, error)
+        return dict(await adrive(self._route(request), self._aperform))
+
+    def _perform(self, step: _Step) -> object:
+        if isinstance(step, Request):
+            return self._client.direct.request(step)
+        return (step if callable(step) else partial(time.sleep, step))()
+
+    async def _aperform(self, step: _Step) -> object:
+        if isinstance(step, Request):
+            return await self._client.direct.arequest(step)
+        return await (asyncio.to_thread(step) if callable(step) else asyncio.sleep(step))
 
     def _route(self, request: Request) -> _Route[Any]:
         if request.path == "/v1/tasks/wait":
