@@ -139,12 +139,14 @@ class Supervisor:
             self._waker.send(b"\0")
 
     def _on_wakeup(self, _: int) -> None:
+        # Signals that arrive together share a time, so that a delay cannot make a duplicate count twice.
+        now = clock()
         for number in self._wakeups.recv(4096):
             if number in (signal.SIGTERM, signal.SIGINT):
-                self._shut_down(clock())
+                self._shut_down(now)
             elif number == signal.SIGHUP and not self._session.leaving:
                 if self._needs_terminal and not _has_terminal():
-                    self._shut_down(clock())
+                    self._shut_down(now)
                 else:
                     log.info("reloading the app; running tasks finish in their old processes")
                     self._pool.reload()
