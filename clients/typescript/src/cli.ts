@@ -13,18 +13,16 @@ import { supervise } from "./worker/supervisor.js";
 import { watchTerminal } from "./worker/terminal.js";
 
 async function run(invocation: Invocation): Promise<void> {
-  if (invocation.command === "help") return console.log(USAGE.trimEnd());
+  if (invocation.command === "help") return print(USAGE.trimEnd());
   if (invocation.command === "version") {
     const { version } = JSON.parse(readFileSync(new URL("../package.json", import.meta.url), "utf8")) as {
       version: string;
     };
-    return console.log(`taskd-worker ${version}`);
+    return print(`taskd-worker ${version}`);
   }
   if (invocation.command === "outbox") {
     await preload(invocation.imports);
-    const output = await runOutboxCommand(invocation.outbox);
-    // Writes to a pipe can be asynchronous.
-    return new Promise((resolve) => process.stdout.write(`${output}\n`, () => resolve()));
+    return print(await runOutboxCommand(invocation.outbox));
   }
   if (process.platform === "win32") throw new Error("workers require Linux or macOS: use WSL or a container");
   setLevel(invocation.level);
@@ -54,6 +52,16 @@ async function run(invocation: Invocation): Promise<void> {
     supervise({ ...invocation.worker, devUrl }, { drain: drain.signal, hurry: hurry.signal, reloads });
   if (invocation.command === "run") return work();
   return withDevNode(invocation.port, work, () => [drain, hurry].forEach((stage) => stage.abort()));
+}
+
+/** Waits for the write, which can be asynchronous. If the reader has closed the pipe, exits with the status of SIGPIPE. */
+function print(text: string): Promise<void> {
+  return new Promise((resolve, reject) => {
+    process.stdout.on("error", (error: NodeJS.ErrnoException) =>
+      error.code === "EPIPE" ? process.exit(141) : reject(error),
+    );
+    process.stdout.write(`${text}\n`, (error) => error ?? resolve());
+  });
 }
 
 function exit(code: number, message: string): never {

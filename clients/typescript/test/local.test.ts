@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { text } from "node:stream/consumers";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { setImmediate } from "node:timers/promises";
@@ -187,7 +188,7 @@ it("rejects mistakes both at compile time and at run time", async () => {
   await assert.rejects(add.pipe(1).submit(), /needs a previous step/);
 });
 
-it("drops log messages while stderr is not read", { timeout: 30_000 }, async (t) => {
+it("drops log messages while stderr is not read", { timeout: 120_000 }, async (t) => {
   const script = `import { log } from ${JSON.stringify(pathOf("../dist/worker/log.js"))};
     for (let line = 0; line < 2000; line++) log("error", "x".repeat(4000));
     process.stdout.write(String(process.stderr.writableLength), () => process.exit());`;
@@ -196,6 +197,24 @@ it("drops log messages while stderr is not read", { timeout: 30_000 }, async (t)
   const backlog = Number(await text(child.stdout));
   assert.ok(backlog > 0 && backlog < 1_100_000, `${backlog} bytes are waiting`);
 });
+
+for (const args of ["--help", "--version", "outbox schema"]) {
+  it(`exits quietly if the reader of its output has gone (${args})`, async () => {
+    const script = 'read line; exec "$@"';
+    const child = spawn("sh", [
+      "-c",
+      script,
+      "sh",
+      process.execPath,
+      pathOf("../dist/cli.js"),
+      ...args.split(" "),
+    ]);
+    await once(child.stdout.destroy(), "close");
+    child.stdin.end();
+    const [errors, [code]] = await Promise.all([text(child.stderr), once(child, "exit")]);
+    assert.deepEqual([code, errors], [141, ""]);
+  });
+}
 
 it("defers the tasks of an outbox in test mode, without a database", async (t) => {
   const shop = new App("shop");

@@ -14,7 +14,7 @@ from typing import Any
 
 from .. import __version__, _json
 from .._duration import seconds
-from . import logs, outbox_commands
+from . import logs, outbox_commands, output
 from .supervisor import Config, Supervisor
 
 # The limits of the worker protocol.
@@ -25,7 +25,11 @@ _NAME_BYTES_MAX = 256
 
 def main(argv: Sequence[str] | None = None) -> int:
     parser = _parser()
-    args = parser.parse_args(argv)
+    try:
+        args = parser.parse_args(argv)
+    finally:
+        # `--help` and `--version` leave their text in the buffer.
+        output.write("")
     if getattr(args, "action", None) == "schema":
         return outbox_commands.run(args, "")
     if (args.target is None) == (args.django is None):
@@ -63,7 +67,7 @@ def _run(args: argparse.Namespace) -> int:
                 return 1
         stack.enter_context(logs.in_background(args.log_level.upper()))
         if node:
-            print(f"Web UI: {node.web_url}\nCLI:    {node.cli} task list", flush=True)
+            output.write(f"Web UI: {node.web_url}\nCLI:    {node.cli} task list\n")
             if os.environ.get("TASKD_URL"):
                 logs.log.warning("TASKD_URL is set: unset it so that clients use the development node")
             os.environ["TASKD_URL"] = node.url
