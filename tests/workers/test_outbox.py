@@ -61,9 +61,9 @@ def ledger(
     return ledger
 
 
-def failure(ledger: Ledger, id: str) -> ClientError:
+def failure(ledger: Ledger, id: str, timeout_s: float = DEADLINE_S) -> ClientError:
     with pytest.raises(ClientError) as raised:
-        ledger.result(id)
+        ledger.call("result", id, timeout_s)
     return raised.value
 
 
@@ -111,8 +111,9 @@ def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:
     ledger.call("cancel", cancelled)
     assert failure(ledger, cancelled).state == "cancelled"
     assert failure(ledger, rolled_back).name == "ResultExpired"
-    with pytest.raises(ClientError, match=r"TimeoutError.*outbox status"):
-        ledger.call("result", kept, 0.2)
+    assert failure(ledger, kept, 0.2).name == "TimeoutError"
+    # If the database is slow to respond, the message reports that instead.
+    poll("the hint", lambda: "outbox status" in failure(ledger, kept, 0.2).message)
     # The row is not visible yet, so success would be a false result.
     with pytest.raises(ClientError, match="ResultExpired"):
         ledger.add("no", end="cancel")
@@ -195,7 +196,9 @@ def test_invalid_rows_block_nothing(stack: contextlib.ExitStack, ledger: Ledger,
     ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '25 h'")
     ledger.wait_for(scheduled=1)
     relay.signal(signal.SIGTERM)
-    assert (relay.wait(), ledger.holder(), relays(node, ledger)) == (0, None, [])
+    assert (relay.wait(), ledger.holder()) == (0, None)
+    # The session of a relay that has not left would expire after 30 s.
+    poll("the end of the session", lambda: not relays(node, ledger), 15)
 
 
 def test_window_priorities_and_lanes(ledger: Ledger, node: Node) -> None:
@@ -259,6 +262,33 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
         repeatable,
         unique,
     }
+
+
+def test_unconfirmed_row_whose_task_is_only_in_the_archive(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger
+) -> None:
+    settings = {
+        **SETTINGS,
+        "archive.url": str(tmp_path / "archive"),
+        "archive.flush_interval": "100ms",
+        **{f"tasks.{name}retention_count": 0 for name in ("", "failed_", "state_")},
+        "tasks.retention_age": "1s",
+    }
+    node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, settings)))
+    ledger.env["TASKD_URL"] = node.url
+    id, kind = ledger.add("once", on_lost="fail"), f"{ledger.app}.note"
+    worker = ledger.start("run")
+    ledger.wait_for(sent=1)
+    poll("the purge", lambda: not tasks(node, kind))
+    poll("the archive", lambda: node.get(f"/v1/tasks?history=true&kind={kind}")["tasks"])
+    worker.signal(signal.SIGTERM)
+    assert worker.wait() == 0
+
+    lost = "state = 'ready', task_id = NULL, done_at = NULL, attempted_at = now() - interval '2 days'"
+    ledger.sql(f"UPDATE taskd_outbox SET {lost}")
+    ledger.start("relay")
+    ledger.wait_for(sent=1)
+    assert (tasks(node, kind), ledger.result(id)) == ([], "once")
 
 
 def test_cluster_outage(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger, node: Node) -> None:

@@ -99,7 +99,7 @@ export class Delivery {
     if (doubt_ms === 0) this.#absent.set(id, claim);
   }
 
-  /** Returns the submissions of the valid rows, and marks the others. */
+  /** Returns the submissions of the rows that need one, and marks the others. */
   async #tasks(rows: Claimed[]): Promise<Task[]> {
     const repeated = rows.filter(({ doubt_ms }) => doubt_ms !== 0);
     if (repeated[0])
@@ -107,9 +107,12 @@ export class Delivery {
     const old = rows.flatMap(({ id, doubt_ms }) => (doubt_ms > DOUBT_MS ? id : []));
     const [found, isComplete] = await this.outcomes(old);
     const inDoubt = new Set(old.filter((id) => (found.has(id) ? found.get(id) === "unknown" : !isComplete)));
+    // The archive knows tasks whose IDs the leader has purged, and would accept again.
+    const finished = new Set(old.filter((id) => found.has(id) && !inDoubt.has(id)));
+    await this.#table.markSent(Object.fromEntries(Array.from(finished, (id) => [id, id])));
     const tasks: Task[] = [];
     const errors: [string, string][] = [];
-    for (const row of rows) {
+    for (const row of rows.filter(({ id }) => !finished.has(id))) {
       try {
         tasks.push({ row, body: this.#submission(row, inDoubt.has(row.id)) });
       } catch (error) {

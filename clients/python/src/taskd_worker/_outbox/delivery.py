@@ -85,7 +85,7 @@ class Delivery:
         return found, True
 
     def _tasks(self, rows: list[Row]) -> list[_Task]:
-        """Returns the submissions of the valid rows, and marks the others."""
+        """Returns the submissions of the rows that need one, and marks the others."""
         if repeated := [row for row in rows if row["doubt_ms"]]:
             logger().warning(
                 "repeating %d unconfirmed submissions, such as %s", len(repeated), repeated[0]["id"]
@@ -93,8 +93,13 @@ class Delivery:
         old = {row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS}
         found, is_complete = self.outcomes(old)
         unknown = {id for id in old if not found.get(id, is_complete)}
+        # The archive knows tasks whose IDs the leader has purged, and would accept again.
+        finished = {id: id for id in old if found.get(id)}
+        self._table.mark_sent(finished)
         tasks, errors = [], {}
         for row in rows:
+            if row["id"] in finished:
+                continue
             try:
                 tasks.append(_Task(row, _submission(row, in_doubt=row["id"] in unknown)))
             except (ValueError, RecursionError) as error:
