@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 from harness.cluster import Cluster, short_fence, start_haproxy
+from harness.processes import poll
 from harness.proxy import Proxy
 from harness.records import Submission, violations
 from harness.sdks import RUNTIMES, SDKS, Client, ClientError, Project, Worker
@@ -37,8 +38,8 @@ DROP_PROBABILITY = 0.05
 LOCKS = 8
 # The time over which the tasks that accompany one fault are submitted.
 FAULT_INTERVAL_S = 1.0
-# The first execution of a victim outlasts the lease, so it overlaps with its retry unless something stops it.
-VICTIM_MS = (LEASE_S + 3) * 1000
+# The first execution of a victim outlasts the test, so it overlaps with its retry unless something stops it.
+VICTIM_MS = 3_600_000
 
 
 class Run:
@@ -204,7 +205,7 @@ def check(run: Run, tasks: int, rounds: int) -> None:
     # The faults must have had an effect.
     counts = Counter(execution.task for execution in executions)
     dropped = sum(proxy.dropped for proxy in run.proxies)
-    epoch = run.cluster.leader().get("/v1/status")["leader"]["epoch"]
+    epoch = poll("a leader", lambda: run.cluster.leader().get("/v1/status")["leader"])["epoch"]
     assert all(counts[task] > 1 for task in run.victims)
     assert dropped > 0
     assert epoch > 2 * rounds

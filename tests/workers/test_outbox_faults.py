@@ -180,6 +180,7 @@ def test_database_that_hangs(stack: contextlib.ExitStack, tmp_path: Path, taskd:
     stack.callback(node.close)
     for sdk in SDKS:
         ledger = Ledger(stack, tmp_path / sdk, postgres, node.url, sdk)
+        ledger.env["SUITE_REQUEST_TIMEOUT"] = "3s"
         ledger.call("create")
         worker = ledger.start("run")
         sent, future = ledger.add("sent"), ledger.add("future", delay="1d")

@@ -122,17 +122,19 @@ def test_concurrent_steps_replay_with_the_same_winner(site: Site) -> None:
 
 
 @pytest.mark.parametrize("site", [*SDKS, PROCESS_POOL], indirect=True)
-def test_early_signal_is_stored_and_cannot_change(site: Site) -> None:
-    id, tag = site.submit("order", delay="300ms")
+def test_early_signal_is_stored_and_cannot_change(fresh: Site) -> None:
+    id, tag = fresh.submit("order", delay="300ms")
     for _ in range(2):
-        site.client.signal(id, "delivered", {"by": "pöst"})
+        fresh.client.signal(id, "delivered", {"by": "pöst"})
     with pytest.raises(ClientError, match="RequestError"):
-        site.client.signal(id, "delivered", {"by": "bike"})
-    result = site.client.result(id)
+        fresh.client.signal(id, "delivered", {"by": "bike"})
+    worker = fresh.worker()
+    result = fresh.client.result(id)
     assert (result["delivery"], result["id"]) == ({"by": "pöst"}, id)
-    assert sorted(site.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
+    assert sorted(fresh.marks(tag)) == ["charge", "close", "pack-0", "pack-1", "ship"]
     with pytest.raises(ClientError, match="ResultExpired"):
-        site.client.signal("f" * 32, "a/b ä?", None)
+        fresh.client.signal("f" * 32, "a/b ä?", None)
+    stop(worker, fresh.cluster)
 
 
 def test_timeout_stays_the_outcome_after_a_late_signal(site: Site) -> None:

@@ -23,7 +23,7 @@ def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dev]:
     """`taskd-worker dev` for the app in shop.py, in a directory that is too long for a socket address."""
     directory = tmp_path_factory.mktemp("dev") / ("project-" * 12)
     directory.mkdir()
-    with Dev(directory, "shop:app", "--processes", "2", "--concurrency", "4", "--kill-grace", "1s") as dev:
+    with Dev(directory, "shop:app", "--processes", "2", "--concurrency", "4", "--kill-grace", "60s") as dev:
         yield dev
 
 

@@ -60,12 +60,14 @@ async def leave_work(what: str, gate: str = "never") -> int:
 
 
 @app.task
-def miss_the_stop() -> None:
-    """Keeps the GIL beyond its timeout, and returns before the process has read the request to stop."""
+def miss_the_stop(gate: str) -> None:
+    """Keeps the GIL until the gate opens, and returns before the process has read the request to stop."""
     library.start()
     note(context().id, os.getpid())
     sys.setswitchinterval(60)
-    ctypes.PyDLL(None).sleep(3)
+    libc = ctypes.PyDLL(None)
+    while libc.access(gate.encode(), os.F_OK):
+        libc.usleep(20_000)
 
 
 @app.task

@@ -89,9 +89,10 @@ def wait_for_cancellation() -> None:
         time.sleep(0.01)
 
 
-@app.task(timeout="100ms")
+@app.task
 async def offload(path: str) -> None:
     def work() -> None:
+        context().progress(message="working")
         while not context().cancelled:
             time.sleep(0.01)
         time.sleep(0.2)
@@ -100,9 +101,9 @@ async def offload(path: str) -> None:
     await asyncio.to_thread(work)
 
 
-@app.task
+@app.task(stop_grace="300ms")
 async def spawn() -> None:
-    process = await asyncio.create_subprocess_exec("sleep", "60")
+    process = await asyncio.create_subprocess_exec("sleep", "600")
     context().progress(message=str(process.pid))
     await process.wait()
 

@@ -129,7 +129,10 @@ def test_threads_and_forked_processes_share_an_app(app: App) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_waits_time_out_without_cancelling(app: App) -> None:
+def test_waits_time_out_without_cancelling(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    # An expired wait gives the node little time to respond.
+    for name in ("_TRY_SECONDS_MIN", "_RESPONSE_SECONDS_MAX"):
+        monkeypatch.setattr(f"taskd_worker._client.{name}", 60)
     done, later = shop.add.submit(1, 1), shop.add.using(delay="1h").submit(2, 2)
     done.result(30)
     assert app.handle(done.id).result(0) == 2

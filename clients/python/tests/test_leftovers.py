@@ -25,6 +25,7 @@ executor._BOUNDED_SECONDS = 0.1
 OLD_NODE = """
 from taskd_worker._worker.executor import Executor
 
+executor._LOOKUP_SECONDS = 60
 accept = Executor._accept
 new = {"isolate", "locked"}
 Executor._accept = lambda self, start: accept(self, {name: start[name] for name in start.keys() - new})
@@ -40,15 +41,21 @@ def test_a_service_holds_neither_its_attempt_nor_a_later_one(site: Site, pool: s
     with site.worker(pool, 1, module="leftovers"):
         pid = leftovers.start_services.using(lock="service").submit().result(60)
         assert leftovers.leave_work.submit("job", "go").result(60) == pid
-        assert failure(leftovers.fail_cleanly.using(lock="service").submit()).type == "KeyError"
+        assert (
+            failure(leftovers.fail_cleanly.using(lock="service", stop_grace="60s").submit()).type
+            == "KeyError"
+        )
         assert failure(leftovers.abandon.using(retries=0).submit("library")).type == "KeyError"
         assert hazards.pid.submit().result(60) == pid
         site.open("go")
 
 
 def test_a_timeout_that_crosses_a_success_stops_its_leftovers(site: Site) -> None:
-    with site.worker("thread", 2, "--kill-grace", "30s", module="leftovers"):
-        handle = leftovers.miss_the_stop.using(timeout="1s").submit()
+    with site.worker("thread", 2, "--kill-grace", "30s", module="leftovers") as worker:
+        handle = leftovers.miss_the_stop.using(timeout="1s").submit("go")
+        site.started(handle)
+        until(lambda: "because it exceeded its timeout" in worker.log(), "the timeout")
+        site.open("go")
         assert failure(handle).state == "timed_out"
         assert stat(site.started(handle))[0] == "Z"
 
@@ -95,7 +102,7 @@ def test_permanent_work_of_a_locked_success_ends_with_its_process(site: Site, po
     with site.worker(pool, 1, "--kill-grace", "60s", module="short_limit") as worker:
         for what in ("thread", "library", "gather"):
             assert stat(leftovers.leave_work.using(lock="success").submit(what).result(60))[0] == "Z", what
-        assert re.search(r"left the thread '.*<lambda>.* replacing its process; .*on_startup", worker.log())
+    assert re.search(r"left the thread '.*<lambda>.* replacing its process; .*on_startup", worker.log())
 
 
 def test_an_isolated_success_waits_for_its_thread_in_the_process_pool(site: Site) -> None:

@@ -5,11 +5,13 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Any
 
 import hazards
 import pytest
 from processes import Worker, environment, until
 from sites import Site, both_pools, failure, stat, wait_for_exit
+from taskd_worker import Handle, Task
 
 LOADS_ONCE = "import fcntl\nfcntl.lockf(file := open('lock', 'w'), fcntl.LOCK_EX {})\nfrom hazards import app"
 
@@ -32,22 +34,30 @@ def signaled(pid: int, number: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
+def time_out(task: Task[[str], Any], how: str, function: str, is_killed: bool) -> Handle[Any]:
+    """Lets a task time out in `function`. Repeats it with longer limits if it was too slow to get there."""
+    for seconds in (1, 4, 16):
+        handle = task.using(timeout=seconds, stop_grace=seconds if is_killed else None).submit(how)
+        error = failure(handle)
+        assert error.state == "timed_out"
+        if f"in {function}" in (error.traceback or ""):
+            return handle
+    pytest.fail(f"{function} is not in the traceback: {error}")
+
+
 def test_the_process_pool_raises_in_the_handler_and_spares_other_tasks(site: Site) -> None:
     with site.worker("process", 6, "--kill-grace", "60s"):
         assert hazards.use_main_thread.submit().result(60)
         assert hazards.use_loop.submit().result(60)
         healthy = hazards.hold.submit("go")
-        hang, ahang = hazards.hang.using(timeout="2s"), hazards.ahang.using(timeout="2s")
-        for handle, function, cleanup in [
-            (hang.submit("sleep"), "stuck", ["Interrupted"]),
-            (hang.submit("reporting"), "stuck", ["Interrupted"]),
-            (ahang.submit("sleep"), "stuck", ["Interrupted"]),
-            (ahang.submit("await"), "ahang", ["CancelledError"]),
-            (hang.using(stop_grace="3s").submit("native"), "stuck", []),
+        for task, how, function, cleanup in [
+            (hazards.hang, "sleep", "stuck", ["Interrupted"]),
+            (hazards.hang, "reporting", "stuck", ["Interrupted"]),
+            (hazards.ahang, "sleep", "stuck", ["Interrupted"]),
+            (hazards.ahang, "await", "ahang", ["CancelledError"]),
+            (hazards.hang, "native", "stuck", []),
         ]:
-            error = failure(handle)
-            assert (error.state, site.notes(handle.id)) == ("timed_out", cleanup)
-            assert f"in {function}" in error.traceback
+            assert site.notes(time_out(task, how, function, is_killed=not cleanup).id) == cleanup
         assert "SIGSEGV" in failure(hazards.crash.submit()).message
         site.open("go")
         assert [str(healthy.result(60))] == site.notes(healthy.id)
@@ -55,12 +65,13 @@ def test_the_process_pool_raises_in_the_handler_and_spares_other_tasks(site: Sit
 
 @pytest.mark.parametrize("fault", ["crash", "hang"])
 def test_a_task_is_exposed_to_its_neighbors_only_once(site: Site, fault: str) -> None:
-    culprit = hazards.crash.step() if fault == "crash" else hazards.hang.using(timeout="1s").step("sleep")
-    with site.worker("thread", 4, "--kill-grace", "1s"):
+    with site.worker("thread", 4):
         healthy, once = hazards.hold.submit("go"), hazards.hold.using(on_lost="fail").submit("go")
         assert site.started(healthy) != site.started(once)
-        error = failure(culprit.submit())
-        assert "SIGSEGV" in error.message if fault == "crash" else "in stuck" in error.traceback
+        if fault == "crash":
+            assert "SIGSEGV" in failure(hazards.crash.submit()).message
+        else:
+            time_out(hazards.hang, "sleep", "stuck", is_killed=True)
         assert len({site.started(healthy, 2), site.started(once), hazards.pid.submit().result(60)}) == 3
         site.open("go")
         hazards.app.results([healthy, once], 60)

@@ -12,7 +12,7 @@ THREADS = 8
 
 def test_no_item_waits_behind_a_blocked_thread() -> None:
     queue: WorkQueue[int] = WorkQueue()
-    barrier, taken = threading.Barrier(THREADS + 1, timeout=10), []
+    barrier, taken = threading.Barrier(THREADS + 1, timeout=60), []
 
     def serve() -> None:
         for _ in range(100):
@@ -32,8 +32,8 @@ def test_messages_are_left_to_the_writing_thread_and_stay_in_order() -> None:
     sender, decoder = Sender(ours), Decoder()
     received: list[Message] = []
     with ThreadPoolExecutor(1) as pool, ours, theirs:
-        ours.settimeout(10)
-        theirs.settimeout(10)
+        ours.settimeout(60)
+        theirs.settimeout(60)
         # This message exceeds the socket's buffer, so its thread keeps writing until the test reads it.
         pool.submit(sender.send, "report", bytes(4 * 1024 * 1024))
         theirs.recv(1, socket.MSG_PEEK)

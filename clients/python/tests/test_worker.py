@@ -1,5 +1,6 @@
 """The commands `run` and `dev`. The conformance suite in tests/workers covers kills, leases and shutdowns."""
 
+import os
 import re
 import signal
 import stat
@@ -30,8 +31,11 @@ def test_progress_and_cooperative_cancellation(app: App, dev: Dev) -> None:
 
 
 def test_an_attempt_ends_only_after_its_offloaded_thread(app: App, tmp_path: Path) -> None:
-    with pytest.raises(TaskFailed, match="timed_out"):
-        shop.offload.submit(str(tmp_path / "done")).result(30)
+    handle = shop.offload.submit(str(tmp_path / "done"))
+    until(lambda: handle.status().message, "the thread")
+    handle.cancel()
+    with pytest.raises(TaskFailed, match="cancelled"):
+        handle.result(30)
     assert (tmp_path / "done").exists()
 
 
@@ -49,7 +53,7 @@ def test_a_stopped_attempt_ends_only_after_its_subprocess(app: App) -> None:
             return True
 
     # The process has been sent SIGKILL, but may not have been scheduled since.
-    until(is_gone, "the subprocess to exit", timeout=5)
+    until(is_gone, "the subprocess to exit")
 
 
 def test_a_duplicated_signal_does_not_hurry(app: App, dev: Dev, tmp_path: Path) -> None:
@@ -64,7 +68,7 @@ def test_a_duplicated_signal_does_not_hurry(app: App, dev: Dev, tmp_path: Path) 
         until(lambda: "shutting down" in worker.log(), "the shutdown")
         (tmp_path / "go").touch()
         assert worker.process.wait(30) == 0
-    assert handle.result(5) == 1
+    assert handle.result(30) == 1
 
 
 def test_a_second_worker_has_labels_and_leaves_schedules_unchanged(app: App, dev: Dev) -> None:
@@ -111,6 +115,32 @@ def test_an_app_that_cannot_be_loaded_is_reported_once(
         tmp_path, *WORKER, "run", "broken:app", "--processes", "2", TASKD_URL=f"unix:{tmp_path}/down"
     )
     assert (worker.returncode, worker.stderr.count(message), worker.stderr.count("ERROR")) == (1, 1, 1)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "--help",
+        "outbox schema",
+        "outbox status ledger:app",
+        "outbox cancel ledger:app --all",
+        "outbox resend ledger:app --invalid",
+        "dev shop:app",
+    ],
+)
+def test_a_command_exits_quietly_if_the_reader_of_its_output_has_gone(tmp_path: Path, line: str) -> None:
+    (tmp_path / "ledger.py").write_text(
+        "from taskd_worker import App, Outbox\nOutbox(app := App('ledger'), 'sqlite:///db').create_table()"
+    )
+    reader, writer = os.pipe()
+    os.close(reader)
+    command, env = [*WORKER, *line.split()], environment(TASKD_BIN=binary(), PYTHONUNBUFFERED="")
+    with open(writer, "wb") as output:
+        done = subprocess.run(
+            command, cwd=tmp_path, env=env, stdout=output, stderr=subprocess.PIPE, timeout=120, check=False
+        )
+    assert (done.returncode, done.stderr) == (141, b"")
+    assert not (tmp_path / ".taskd/taskd.sock").exists(), "the node is still running"
 
 
 def test_a_rejected_token_is_reported_once(dev: Dev) -> None:

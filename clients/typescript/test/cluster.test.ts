@@ -14,7 +14,7 @@ import { App, RequestError } from "taskd-worker";
 import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
 import { add, app, crunch, echo, strayRejection, wait } from "./shop.js";
 import { app as subApp, convert, die, repeat } from "./subprocesses.js";
-import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
+import { pathOf, Program, taskdWorker, temporaryDirectory, until, withGrowingLimit } from "./support.js";
 
 function isRunning(pid: string): boolean {
   try {
@@ -24,7 +24,7 @@ function isRunning(pid: string): boolean {
   }
 }
 
-describe("a worker with a development node", { timeout: 120_000 }, () => {
+describe("a worker with a development node", { timeout: 500_000 }, () => {
   const directory = temporaryDirectory();
   const socketPath = join(directory, ".taskd/taskd.sock");
   let worker: Program;
@@ -59,10 +59,14 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
   });
 
   it("shows progress, times out a wait and cancels, while another handler blocks the event loop", async () => {
-    const [waiting, crunching] = [await wait.submit(), await crunch.submit()];
-    await assert.rejects(waiting.result({ timeout: 20 }), { name: "TimeoutError" });
-    await assert.rejects(waiting.result({ timeout: 0 }), { name: "TimeoutError" });
-    assert.equal(await crunching.result(), "done");
+    const waiting = await wait.submit();
+    const crunching = await withGrowingLimit(async (progressTimeout) => {
+      const handle = await crunch.using({ progressTimeout }).submit(progressTimeout);
+      await assert.rejects(waiting.result({ timeout: 20 }), { name: "TimeoutError" });
+      await assert.rejects(waiting.result({ timeout: 0 }), { name: "TimeoutError" });
+      assert.equal(await handle.result(), "done");
+      return handle;
+    });
     await until("progress", async () => (await waiting.status()).percent === 40);
     await waiting.cancel();
     await assert.rejects(waiting.result(), { state: "cancelled" });
@@ -88,24 +92,28 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
     await once(proxy.listen(0, "127.0.0.1"), "listening");
     t.after(() => proxy.close().closeAllConnections());
     const url = `unix:${directory}/none.sock, http://127.0.0.1:${(proxy.address() as AddressInfo).port}`;
-    const remote = new App("shop", { url }).task("add", add);
+    const remote = new App("shop", { url, requestTimeout: "3m" }).task("add", add);
 
     const numbers = Array.from({ length: 300 }, (_, index) => index);
     const handles = await Promise.all(numbers.map((number) => remote.submit(number, 0)));
     assert.deepEqual(paths, ["/v1/tasks", "/v1/tasks"]);
     assert.ok(handles.every(({ existing }) => !existing));
+    // Otherwise, the number of requests would depend on the intervals at which the tasks finish.
+    await app.results(handles.map(({ id }) => app.handle(id)));
     assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), numbers);
     assert.ok(paths.length < 100, `${paths.length} requests`);
   });
 
   it("ends a stopped attempt only after its subprocesses, and kills the process only if one remains", async (t) => {
-    const other = taskdWorker(["run", pathOf("subprocesses.js"), "--kill-grace", "1500ms"], directory);
+    const other = taskdWorker(["run", pathOf("subprocesses.js"), "--kill-grace", "300ms"], directory);
     t.after(() => other.interrupt());
     for (const passesSignal of [true, false]) {
-      const handle = await convert.submit(passesSignal);
+      const handle = await convert.using(passesSignal ? { stopGrace: "10m" } : {}).submit(passesSignal);
       const pids = await until("the subprocess", async () => (await handle.status()).message);
       await handle.cancel();
-      await assert.rejects(handle.result(), { state: "cancelled" });
+      await assert.rejects(handle.result({ timeout: "60s" }), { state: "cancelled" });
+      // A process that has been sent SIGKILL remains until it is scheduled.
+      if (!passesSignal) await until("the exit of the subprocess", () => !pids.split(" ").some(isRunning));
       assert.deepEqual(pids.split(" ").map(isRunning), [passesSignal, false], other.output);
     }
   });
@@ -124,14 +132,17 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
   });
 
   it("submits tasks and reports results through a proxy that limits the size of requests", async (t) => {
-    let rejections = 0;
+    let [timesOut, rejections] = [false, 0];
     const proxy = createServer((incoming, outgoing) => {
       const { url: path, method, headers } = incoming;
       const forward = (body: Buffer): unknown => {
-        // Rejecting the first end regardless of its size lets the others accumulate.
-        if (body.length > 10_000 || (rejections === 0 && body.includes("succeeded"))) {
+        if (timesOut && body.includes("succeeded")) {
+          timesOut = false;
+          return outgoing.writeHead(504).end("<html>");
+        }
+        if (body.length > 10_000) {
           rejections++;
-          return outgoing.writeHead(rejections === 1 ? 504 : 413).end("<html>");
+          return outgoing.writeHead(413).end("<html>");
         }
         return request({ socketPath, path, method, headers }, (response) =>
           response.pipe(outgoing.writeHead(response.statusCode ?? 502)),
@@ -142,13 +153,17 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
       buffer(incoming).then(forward, () => outgoing.destroy());
     });
     await once(proxy.listen(0, "127.0.0.1"), "listening");
-    const handles = await repeat.submitMany([[6000], [6000], [6000]]);
     const other = taskdWorker(["run", pathOf("subprocesses.js")], directory, {
       TASKD_URL: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}`,
     });
     t.after(() => other.interrupt().finally(() => proxy.close().closeAllConnections()));
-    assert.deepEqual(await subApp.results(handles, { timeout: "30s" }), Array(3).fill("x".repeat(6000)));
-    assert.ok(rejections > 1, `${rejections} rejections`);
+    await until("a rejection of several ends", async () => {
+      // Failing the first end regardless of its size usually lets the others accumulate.
+      timesOut = true;
+      const handles = await repeat.submitMany([[6000], [6000], [6000]]);
+      assert.deepEqual(await subApp.results(handles, { timeout: "60s" }), Array(3).fill("x".repeat(6000)));
+      return rejections > 0;
+    });
 
     const remote = new App("shop", { url: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}` }).task(
       "echo",
@@ -174,7 +189,10 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
     assert.deepEqual(await app.results(await Promise.all(valid)), [2, 4]);
   });
 
-  it("gives up on an unreachable cluster", async () => {
+  it("gives up on an unreachable cluster", async (t) => {
+    // A try that starts late has no time left, and its timeout could precede the error of the socket.
+    const { setTimeout } = globalThis;
+    t.mock.method(globalThis, "setTimeout", (callback: () => void) => setTimeout(callback, 60_000));
     const task = new App("shop", { url: `unix:${directory}/none.sock`, requestTimeout: 200 }).task(
       "add",
       add,
@@ -190,10 +208,12 @@ describe("a worker with a development node", { timeout: 120_000 }, () => {
       const late = await add.using({ delay: "1h" }).submit(0, 0);
       await late.result({ timeout: 50 }).catch(() => {});
       console.log(await (await add.submit(2, 3)).result({ timeout: "1h" }));`;
-    const started = Date.now();
     const client = new Program(process.execPath, ["--input-type=module", "-e", script], directory);
+    await client.printed(/\n/);
+    const idleSince = Date.now();
     assert.deepEqual([await client.exitCode, client.output], [0, "5\n"]);
-    assert.ok(Date.now() - started < 20_000, "the abandoned wait kept the process alive");
+    // The node would hold the request for 25 s.
+    assert.ok(Date.now() - idleSince < 15_000, "the abandoned wait kept the process alive");
   });
 
   it("exits with one message if the app cannot be loaded or the worker is rejected", async () => {

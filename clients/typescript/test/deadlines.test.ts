@@ -21,14 +21,19 @@ async function startPool(
     execArgv: [],
     processes: 1,
     concurrency: 2,
-    killGraceMs: 100,
+    killGraceMs: 2000,
     shutdownTimeoutMs: 25_000,
     tasksMax: Infinity,
     memoryBytesMax: Infinity,
   });
-  t.after(() => pool.close(10_000).then(() => rmSync(directory, { recursive: true })));
+  t.after(() => pool.close(30_000).then(() => rmSync(directory, { recursive: true })));
   const ends = new Map<string, End>();
-  pool.listener = { end: (_, end) => ends.set(end.attempt.task, end), report() {}, resize() {} };
+  const reporters = new Set<string>();
+  pool.listener = {
+    end: (_, end) => ends.set(end.attempt.task, end),
+    report: (key) => reporters.add(key),
+    resize() {},
+  };
   pool.setDeadline(Number.MAX_SAFE_INTEGER);
   await pool.start();
   function run(task: string, ...args: string[]): void {
@@ -41,6 +46,7 @@ async function startPool(
       payload,
       token: "",
       retries_left: 1,
+      stop_grace_ms: 60_000,
       isolate,
     });
     if (!isAccepted) ends.set(task, { attempt, outcome: "declined" });
@@ -54,14 +60,17 @@ async function startPool(
       return undefined;
     });
   }
-  return { pool, ends, run, complete };
+  return { pool, ends, reporters, run, complete };
 }
 
-function shortenLongTimers(t: TestContext): void {
+/** Lets long timers, such as a grace period, expire after 100 ms, but not before `mayExpire` returns true. */
+function shortenLongTimers(t: TestContext, mayExpire = (): boolean => true): void {
   const { setTimeout } = globalThis;
-  t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) =>
-    setTimeout(callback, ms > 30_000 ? 100 : ms),
-  );
+  t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) => {
+    if (ms <= 30_000) return setTimeout(callback, ms);
+    const timer = setTimeout(() => (mayExpire() ? callback() : timer.refresh()), 100);
+    return timer;
+  });
 }
 
 it("eventually moves the neighbor of an attempt with leftovers", async (t) => {
@@ -79,9 +88,10 @@ for (const [finish, expected] of Object.entries({
   stop: "cancelled",
 })) {
   it(`never kills a neighbor for leftovers under a 0.3 node (${finish})`, async (t) => {
-    const { pool, ends, run, complete } = await startPool(t);
+    const { pool, ends, reporters, run, complete } = await startPool(t);
     const { result: first } = await complete("pid");
-    shortenLongTimers(t);
+    // A handler that has not settled by the end of the grace period is killed with its neighbors.
+    shortenLongTimers(t, () => finish !== "stop" || reporters.has("abandon.1"));
     run("hold", "gate");
     run("abandon", "endless", finish);
     await until("the leftovers", () => existsSync("abandoned"));

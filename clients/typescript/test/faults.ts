@@ -14,6 +14,8 @@ import { gunzip, gzipSync } from "node:zlib";
 
 import { App, context } from "taskd-worker";
 
+import type * as Preload from "./preload.js";
+
 if (existsSync("broken")) throw new Error("a broken deployment");
 if (existsSync("invalid")) {
   writeFileSync("invalid", "x", { flag: "a" });
@@ -122,12 +124,16 @@ async function shareRequest(): Promise<void> {
   await timedOut.catch(() => undefined);
 }
 
+// Only workers with `--import` use these threads. Starting them in a handler would count against its timeout.
+const isPreloaded = process.execArgv.some((flag) => flag.endsWith("preload.js"));
+const preloaded = (isPreloaded ? await import("./preload.js") : {}) as typeof Preload;
+
 /** Settles without waiting for the work that it has started. */
 export const abandon = app.task("abandon", async (how: string, finish: string = "stop") => {
   // The retry reports whether the process of the first attempt is still running.
   if (existsSync(context().id)) return existsSync(`/proc/${await readFile(context().id, "utf8")}`);
   writeFileSync(context().id, String(process.pid));
-  const { cells, echo, pool, port } = await import("./preload.js");
+  const { cells, echo, pool, port } = preloaded;
   if (how === "nothing") {
     await Promise.all([pool.run(false), pool.run(false), readFile(new URL(import.meta.url))]);
     await new Promise((resolve) => gunzip(gzipSync(randomBytes(8)).subarray(1), resolve));
@@ -163,6 +169,8 @@ export const abandon = app.task("abandon", async (how: string, finish: string = 
   console.log(`abandoning ${how} ${process.pid}`);
   if (finish === "throw") throw new Error("abandoned");
   if (finish === "stop") await once(context().signal, "abort");
+  // The supervisor receives this report after it has learned that the handler has settled.
+  if (finish === "stop" && how === "endless") setImmediate(context().progress, 100);
   return null;
 });
 

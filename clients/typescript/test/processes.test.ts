@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, afterEach, before, beforeEach, describe, it } from "node:test";
 
@@ -25,7 +25,7 @@ import {
   offload,
   pid,
 } from "./faults.js";
-import { pathOf, Program, taskdWorker, temporaryDirectory, until } from "./support.js";
+import { pathOf, Program, taskdWorker, temporaryDirectory, until, withGrowingLimit } from "./support.js";
 
 const WAIT = { timeout: "60s" };
 
@@ -60,7 +60,7 @@ describe("handler processes", { timeout: 500_000 }, () => {
   it("charges a crash only to the task that caused it", async () => {
     start();
     const neighbors = await hold.submitMany([["a"], ["b"]]);
-    await worker.printed(/holding b/);
+    await worker.printed(/(holding [^]*){2}/);
     await assert.rejects((await crash.submit(1)).result(WAIT), { state: "dead" });
     await worker.printed(/(holding [^]*){4}/);
     ["a", "b"].forEach(open);
@@ -168,13 +168,14 @@ describe("handler processes", { timeout: 500_000 }, () => {
       start(["--import", pathOf("preload.js")]);
       for (const how of [...kept, ...replaced]) {
         const stopGrace = kept.includes(how) ? "10m" : 200;
-        // After a success, only the timeout shortens the wait.
-        const timeout = finish === "return" && replaced.includes(how) ? "3s" : undefined;
-        const handle = await abandon
-          .using({ lock, stopGrace, timeout, retries: 1, retryBackoff: 1 })
-          .submit(how, finish);
-        assert.equal(await handle.result(WAIT), finish === "throw" ? kept.includes(how) : null, how);
-        const [, owner] = await worker.printed(new RegExp(`abandoning ${how} (\\d+)`));
+        const owner = await withGrowingLimit(async (timeout) => {
+          // After a success, only the timeout shortens the wait.
+          const options =
+            finish === "return" && replaced.includes(how) ? { timeout } : { retries: 1, retryBackoff: 1 };
+          const handle = await abandon.using({ lock, stopGrace, ...options }).submit(how, finish);
+          assert.equal(await handle.result(WAIT), finish === "throw" ? kept.includes(how) : null, how);
+          return readFileSync(join(directory, handle.id), "utf8");
+        });
         assert.equal(existsSync(`/proc/${owner}`), kept.includes(how), how);
         if (["brief", "branch", "loser", "detached"].includes(how))
           assert.ok(existsSync(join(directory, `${how}-finished`)), how);
@@ -187,7 +188,9 @@ describe("handler processes", { timeout: 500_000 }, () => {
     start([], { FAULTS_FORBID: "1" });
     const owner = await currentPid();
     const handle = await abandon.using({ unique: "key", stopGrace: 1 }).submit("endless", "return");
-    await until("the message", async () => (await handle.status()).message?.includes("waiting for a promise"));
+    await until("the message", async () =>
+      (await handle.status()).message?.includes("waiting for a promise"),
+    );
     await until("the schedule", async () => (await taskd("schedule", "list")).includes("faults-exclusive"));
     await taskd("schedule", "trigger", "faults-exclusive");
     await worker.printed(/(waiting for a promise[^]*){2}/);
@@ -209,17 +212,21 @@ describe("handler processes", { timeout: 500_000 }, () => {
 
   it("lets the neighbor of an attempt with leftovers finish", async () => {
     start();
-    const neighbor = await hold.submit("a");
-    await worker.printed(/holding a/);
-    const held = await abandon
-      .using({ lock: "account", stopGrace: 100, timeout: "3s" })
-      .submit("endless", "return");
-    const owner = Number((await worker.printed(/replacing handler process (\d+)/))[1]);
-    assert.notEqual(await currentPid(), owner);
-    assert.equal((await held.status()).state, "running");
-    open("a");
-    assert.equal(await held.result(WAIT), null);
-    assert.equal((await neighbor.result(WAIT)).pid, owner);
+    await withGrowingLimit(async (timeout) => {
+      const gate = `gate-${timeout}`;
+      const neighbor = await hold.submit(gate);
+      const owner = await currentPid();
+      await worker.printed(new RegExp(`holding ${gate}`));
+      const held = await abandon
+        .using({ lock: "account", stopGrace: 100, timeout })
+        .submit("endless", "return");
+      await worker.printed(new RegExp(`(replacing|killed) handler process ${owner}`));
+      assert.notEqual(await currentPid(), owner);
+      const { state } = await held.status();
+      open(gate);
+      const { pid: neighborPid } = await neighbor.result(WAIT);
+      assert.deepEqual([state, await held.result(WAIT), neighborPid], ["running", null, owner]);
+    });
   });
 
   it("ends a stopped attempt only after its work in promises, preloaded threads and libuv's pool", async () => {
@@ -292,7 +299,7 @@ describe("handler processes", { timeout: 500_000 }, () => {
     const remote = new App("libraries");
     const bill = remote.task("bill", { retries: 1, stopGrace: "10m" }, (user: string | null) => user);
     const handles = await bill.submitMany([["ada"], ["bob"], [null]]);
-    await assert.rejects(remote.results(handles, WAIT), { state: "dead" });
+    for (const handle of handles) await assert.rejects(handle.result(WAIT), { state: "dead" });
     assert.deepEqual((await taskd("task", "logs", `${handles[0]?.id}`)).match(/billing \w+/g), [
       "billing ada",
     ]);

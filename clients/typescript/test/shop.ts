@@ -50,9 +50,9 @@ export const wait = app.task("wait", async () => {
 });
 
 /** Blocks the event loop for longer than its progress timeout, but reports progress. */
-export const crunch = app.task("crunch", { progressTimeout: "1s" }, () => {
+export const crunch = app.task("crunch", (progressTimeoutMs: number) => {
   for (let step = 0; step < 15; step++) {
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, progressTimeoutMs / 10);
     context().progress(step);
   }
   return "done";

@@ -17,7 +17,7 @@ app.onStartup(async () => {
 /** Settles as soon as it is stopped. The subprocess ends with it only if `passesSignal` is set. */
 export const convert = app.task("convert", async (passesSignal: boolean) => {
   const { progress, signal } = context();
-  const child = spawn("sleep", ["60"], { stdio: "ignore", signal: passesSignal ? signal : undefined });
+  const child = spawn("sleep", ["600"], { stdio: "ignore", signal: passesSignal ? signal : undefined });
   progress(0, `${process.pid} ${child.pid}`);
   await once(child, "exit", { signal });
 });

@@ -17,11 +17,25 @@ export function temporaryDirectory(): string {
 
 /** Polls until `check` returns a truthy value, and returns that value. */
 export async function until<T>(what: string, check: () => T | Promise<T>): Promise<NonNullable<T>> {
-  for (const deadline = Date.now() + 30_000; Date.now() < deadline; await sleep(20)) {
+  for (const deadline = Date.now() + 60_000; Date.now() < deadline; await sleep(20)) {
     const value = await check();
     if (value) return value;
   }
   assert.fail(`timed out waiting for ${what}`);
+}
+
+/**
+ * Runs a task that must get somewhere within a time limit, and that a passing run waits for. Only a machine that misses the short
+ * limit pays for a longer one.
+ */
+export async function withGrowingLimit<T>(run: (limitMs: number) => Promise<T>): Promise<T> {
+  for (let limitMs = 1000; ; limitMs *= 4) {
+    try {
+      return await run(limitMs);
+    } catch (error) {
+      if (limitMs > 10_000 || (error as { state?: string }).state !== "timed_out") throw error;
+    }
+  }
 }
 
 /** A child process whose output is collected. It does not inherit the developer's connection settings. */
@@ -29,6 +43,8 @@ export class Program {
   readonly child: ChildProcess;
   readonly exitCode: Promise<number | null>;
   output = "";
+  /** Output can still arrive after the exit. */
+  #isClosed = false;
 
   constructor(file: string, args: string[], cwd: string, env: Record<string, string> = {}) {
     const inherited = {
@@ -46,16 +62,14 @@ export class Program {
     });
     for (const stream of [this.child.stdout, this.child.stderr])
       stream?.on("data", (data) => (this.output += data));
+    this.child.on("close", () => (this.#isClosed = true));
     this.exitCode = once(this.child, "close").then(([code]) => code as number | null);
   }
 
   printed(pattern: RegExp): Promise<RegExpExecArray> {
     return until(String(pattern), () => {
       const match = pattern.exec(this.output);
-      assert.ok(
-        match ?? this.child.exitCode === null,
-        `the process exited without printing ${pattern}:\n${this.output}`,
-      );
+      assert.ok(match ?? !this.#isClosed, `the process exited without printing ${pattern}:\n${this.output}`);
       return match;
     });
   }

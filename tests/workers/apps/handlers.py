@@ -41,7 +41,8 @@ async def sleep(number: int, ms: int) -> list[int]:
     try:
         for _ in beats(ms):
             await asyncio.sleep(BEAT_S)
-    except asyncio.CancelledError:
+    # The process pool raises `Interrupted` if the event loop is slow to deliver the cancellation.
+    except (asyncio.CancelledError, Interrupted):
         record("stop")
         raise
     return finish(number)

@@ -11,7 +11,7 @@ import { App, context, Outbox } from "taskd-worker";
 
 const { SUITE_APP, SUITE_DATABASE, SUITE_RECORDS, SUITE_WINDOW } = process.env;
 
-export const app = new App(SUITE_APP, { requestTimeout: "3s" });
+export const app = new App(SUITE_APP, { requestTimeout: process.env.SUITE_REQUEST_TIMEOUT ?? "60s" });
 const pool = new pg.Pool({ connectionString: SUITE_DATABASE });
 const outbox = new Outbox(app, pool, { window: Number(SUITE_WINDOW) });
 
@@ -83,7 +83,11 @@ async function transact(start, count, seed) {
       await sleep(50);
     }
   }
-  await Promise.all(Array.from(clients.values(), (client) => client.end()));
+  for (const client of clients.values()) {
+    // Otherwise, the share of committed transactions would depend on the number of calls.
+    await client.query(random() < 0.25 ? "ROLLBACK" : "COMMIT").catch(() => undefined);
+    await client.end();
+  }
 }
 
 const calls = {

@@ -13,7 +13,7 @@ from taskd_worker import App, Flow, Outbox, ResultExpired, TaskFailed, context
 
 URL = os.environ["SUITE_DATABASE"]
 
-app = App(os.environ["SUITE_APP"], request_timeout=3)
+app = App(os.environ["SUITE_APP"], request_timeout=os.environ.get("SUITE_REQUEST_TIMEOUT", "60s"))
 outbox = Outbox(app, URL, window=int(os.environ["SUITE_WINDOW"]))
 
 
@@ -78,7 +78,9 @@ def transact(start: int, count: int, seed: int) -> None:
             connections.pop(slot, None)
             time.sleep(0.05)
     for connection in connections.values():
-        connection.close()
+        # Otherwise, the share of committed transactions would depend on the number of calls.
+        with contextlib.closing(connection), contextlib.suppress(psycopg.OperationalError):
+            connection.execute("ROLLBACK" if rng.random() < 0.25 else "COMMIT")
 
 
 CALLS: dict[str, Any] = {

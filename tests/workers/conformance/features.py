@@ -57,12 +57,11 @@ def callbacks(site: Site) -> list[str]:
 @worker_case
 def failed_attempt_stores_the_tail_of_its_log(site: Site) -> None:
     site.worker(SUITE_CAPTURE_LOGS="1")
-    options: dict[str, dict[str, object]] = {
-        "raise": {},
-        "crash": {"on_lost": "fail"},
-        "hang": {"timeout": "3s"},
+    tasks = {
+        "raise": site.own.submit("chatter", "raise", 500),
+        "crash": site.own.submit("chatter", "crash", 500, on_lost="fail"),
+        "hang": site.time_out("chatter", "hang", 500),
     }
-    tasks = {how: site.own.submit("chatter", how, 500, **options[how]) for how in options}
     for how, task in tasks.items():
         failure(site.own, task)
         log = site.node.cli("task", "logs", task)

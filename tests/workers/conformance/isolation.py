@@ -85,7 +85,7 @@ def task_is_killed_for_a_neighbor_at_most_once(site: Site) -> None:
     task, calls = site.own.submit("bystander"), 1 if site.runtime == PROCESS_POOL else 2
     for call in (1, calls):
         site.project.started(task, call)
-        assert failure(site.own, site.own.submit("freeze", timeout="1s")).state == "timed_out"
+        site.time_out("freeze")
     assert finish(site, task) == calls
 
 

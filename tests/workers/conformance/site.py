@@ -26,6 +26,8 @@ from harness.sdks import (
 
 # Longer than any test runs.
 FOREVER_MS = 600_000
+# The values for a time limit that a case waits for. Only a machine that misses one pays for the next.
+LIMITS = ("1s", "4s", "16s")
 # Starting all workers at once would starve the running ones of CPU time.
 starting = threading.Semaphore(2)
 
@@ -86,6 +88,15 @@ class Site:
         number, attempt = self.own.result(task)
         attempts = [execution.attempt for execution in self.project.records.executions(task)]
         return [number, attempts.index(attempt) + 1]
+
+    def time_out(self, handler: str, *args: object, option: str = "timeout") -> str:
+        """Returns a task that has timed out after its handler's first record."""
+        for limit in LIMITS:
+            task = self.own.submit(handler, *args, **{option: limit})
+            assert failure(self.own, task).state == "timed_out"
+            if self.project.records.executions(task):
+                return task
+        pytest.fail(f"{handler} did not start within {limit}")
 
     def reported_failures(self, task: str) -> list[Any]:
         """Returns the argument of each call of a `doomed` task's failure callback."""

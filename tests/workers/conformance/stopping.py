@@ -1,23 +1,32 @@
 """Leases, kills, cancellations, timeouts, shutdowns and lost responses."""
 
+import contextlib
 import os
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness.processes import is_running, poll
 from harness.records import Submission, violations
 from harness.sdks import (
     PROCESS_POOL,
     Client,
+    ClientError,
 )
 
-from .site import FOREVER_MS, Site, case, failure, worker_case
+from .site import FOREVER_MS, LIMITS, Site, case, failure, worker_case
 
-LEASE_S = 5
+# A worker survives a delay of about half of its lease.
+LEASE_S = 10
 
 
 def wait_for_exit(pid: int) -> None:
     poll(f"process {pid} to exit", lambda: not is_running(pid))
+
+
+def wait_for_report(site: Site, task: str, state: str) -> None:
+    """Waits for the last report of a worker that has exited, but not for the expiry of its lease."""
+    poll(f"the state {state}", lambda: site.own.status(task)["state"] == state, LEASE_S / 2)
 
 
 def assert_neighbor_survives(site: Site, task: str) -> None:
@@ -99,28 +108,30 @@ def blocked_event_loop_keeps_the_lease(site: Site) -> None:
 
 @worker_case
 def sigterm_finishes_or_releases_without_using_a_retry(site: Site) -> None:
-    old = site.worker_with_two_processes("--shutdown-timeout", "3s")
-    stubborn = site.own.submit("block", 1, FOREVER_MS)
-    site.project.started(stubborn)
-    short = site.own.submit("work", 2, 2000)
+    patient = site.worker("--shutdown-timeout", "10m")
+    short = site.own.submit("bystander")
     site.project.started(short)
-    old.process.signal(signal.SIGTERM)
-    poll("the drain", lambda: old.state(site.node) != "ready")
-    waiting = site.own.submit("work", 3, 0)
-    assert old.process.wait() == 0
-    assert site.returned(short) == [2, 1]
-    assert site.project.records.executions(waiting) == []
-    # A task that was not released would be running until the lease expires.
-    assert site.own.status(stubborn)["state"] == "queued"
+    patient.process.signal(signal.SIGTERM)
+    patient.wait_until(site.node, "draining")
+    stubborn = site.own.submit("block", 1, FOREVER_MS)
+    (site.project.directory / f"finish-{short}").touch()
+    assert patient.process.wait() == 0
+    assert site.returned(short) == [0, 1]
+    assert site.project.records.executions(stubborn) == []
 
+    hasty = site.worker("--shutdown-timeout", "100ms")
+    site.project.started(stubborn)
+    hasty.process.signal(signal.SIGTERM)
+    assert hasty.process.wait() == 0
+    wait_for_report(site, stubborn, "queued")
     site.worker()
-    assert [site.returned(stubborn), site.returned(waiting)] == [[1, 2], [3, 1]]
+    assert site.returned(stubborn) == [1, 2]
     site.assert_no_overlap(stubborn, 2)
 
 
 @worker_case
 def released_task_keeps_its_retries(site: Site) -> None:
-    old = site.worker("--shutdown-timeout", "100ms")
+    old = site.worker("--shutdown-timeout", "100ms", "--kill-grace", "30s")
     task = site.own.submit("work", 1, FOREVER_MS, 2, retries=1, retry_backoff="10ms")
     site.project.started(task)
     old.process.signal(signal.SIGTERM)
@@ -133,17 +144,20 @@ def released_task_keeps_its_retries(site: Site) -> None:
 
 @worker_case
 def cooperative_cancel_and_timeouts(site: Site) -> None:
-    site.worker("--kill-grace", "30s", "--concurrency", "6")
-    stopped = {}
-    for handler in ("work", "sleep"):
-        stopped[site.own.submit(handler, 1, FOREVER_MS, retries=3)] = "cancelled"
-        stopped[site.own.submit(handler, 1, FOREVER_MS, timeout="1s")] = "timed_out"
-        stopped[site.own.submit(handler, 1, FOREVER_MS, progress_timeout="1s")] = "timed_out"
-    for task, state in stopped.items():
+    site.worker("--kill-grace", "10m", "--concurrency", "6")
+    handlers = ("work", "sleep")
+    stopped = [site.own.submit(handler, 1, FOREVER_MS, retries=3) for handler in handlers]
+    with ThreadPoolExecutor() as pool:
+        timeouts = [
+            pool.submit(site.time_out, handler, 1, FOREVER_MS, option=option)
+            for handler in handlers
+            for option in ("timeout", "progress_timeout")
+        ]
+    for task in stopped:
         site.project.started(task)
-        if state == "cancelled":
-            site.own.cancel(task)
-        assert failure(site.own, task).state == state
+        site.own.cancel(task)
+        assert failure(site.own, task).state == "cancelled"
+    for task in stopped + [timeout.result() for timeout in timeouts]:
         (execution,) = site.project.records.executions(task)
         assert execution.last_event == "stop"
         if site.runtime == PROCESS_POOL:
@@ -153,21 +167,22 @@ def cooperative_cancel_and_timeouts(site: Site) -> None:
             assert is_running(execution.pid)
 
     # The task's grace period replaces the worker's.
-    task = site.own.submit("block", 1, 20_000, timeout="300ms", stop_grace=0)
-    assert failure(site.own, task).state == "timed_out"
-    assert all(execution.last_event != "end" for execution in site.project.records.executions(task))
+    assert failure(site.own, site.own.submit("freeze", timeout="300ms", stop_grace=0)).state == "timed_out"
 
 
 @worker_case
 def timeout_kills_a_handler_that_does_not_cooperate(site: Site) -> None:
     site.worker()
-    task = site.own.submit("spin", 1, FOREVER_MS, timeout="1s", retries=1, retry_backoff="10ms")
-    first = site.project.started(task)
-    site.project.started(task, 2)
-    assert not is_running(first.pid)
+    for limit in LIMITS:
+        task = site.own.submit("spin", 1, FOREVER_MS, timeout=limit, retries=1, retry_backoff="10ms")
+        # The retry has the same timeout.
+        with contextlib.suppress(ClientError):
+            site.own.result(task)
+            break
+    assert not is_running(site.project.started(task).pid)
     assert site.returned(task) == [1, 2]
     site.assert_no_overlap(task, 2)
-    assert failure(site.own, site.own.submit("block", 2, FOREVER_MS, timeout="300ms")).state == "timed_out"
+    assert failure(site.own, site.own.submit("freeze", timeout="300ms")).state == "timed_out"
 
 
 @worker_case
@@ -256,4 +271,4 @@ def stop_grace_delays_the_kill_until_a_shutdown(site: Site) -> None:
     poll("the handler to keep running", lambda: site.project.started(task).last_ns > later_ns)
     worker.process.signal(signal.SIGTERM)
     assert worker.process.wait() == 0
-    assert site.own.status(task)["state"] == "cancelled"
+    wait_for_report(site, task, "cancelled")

@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -20,8 +19,8 @@ ROOT = Path(__file__).resolve().parents[3]
 # The time limit for anything that normally takes a few seconds. The suites share the machine.
 DEADLINE_S = 60.0
 
-_ports: set[int] = set()
-_ports_lock = threading.Lock()
+# A UDP socket with the same number reserves each TCP port against this suite and the concurrent ones.
+_reservations: list[socket.socket] = []
 
 
 def poll(what: str, probe: Callable[[], T | None], timeout_s: float = DEADLINE_S) -> T:
@@ -39,11 +38,13 @@ def free_port() -> int:
     """Returns a port below the ephemeral range, so that no outgoing connection takes it during a restart."""
     for _ in range(100):
         port = random.SystemRandom().randrange(12_000, 32_000)
-        with _ports_lock, socket.socket() as probe, contextlib.suppress(OSError):
-            if port not in _ports:
-                probe.bind(("127.0.0.1", port))
-                _ports.add(port)
-                return port
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            reservation.bind(("127.0.0.1", port))
+            probe.bind(("127.0.0.1", port))
+            _reservations.append(reservation)
+            return port
+        reservation.close()
     raise OSError("found no free port in 100 tries")
 
 
