@@ -55,7 +55,7 @@ impl Notices {
             !task.state().is_final()
                 && (task.spec.origin.is_some() || task.run.is_some() || warn_after_ms(engine, task).is_some())
         };
-        for id in engine.db().iter().filter(is_watched).map(Task::id).collect::<Vec<_>>() {
+        for id in engine.db().iter_except_backlog().filter(is_watched).map(Task::id).collect::<Vec<_>>() {
             self.watch_start(engine, id, 0);
             self.watch_duration(engine, id);
         }

@@ -18,6 +18,7 @@ mod retention;
 mod runs;
 mod schedules;
 mod settings;
+mod table;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -46,6 +47,7 @@ use self::last_results::LastResults;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
+use self::table::{Table, UNPACKED_MAX};
 use self::tolerances::Tolerances;
 use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
@@ -71,8 +73,7 @@ const MANY: usize = 20_000;
 /// All tasks, schedules and operators' settings in memory, with indices.
 #[derive(Debug, Default)]
 pub struct Database {
-    /// Tasks by id. They are boxed, because a map leaves up to half of its entries unused and tasks are large.
-    tasks: KeyMap<Box<Task>>,
+    tasks: Table,
     keys: BTreeMap<String, TaskId>,
     /// Tasks in the order of submission.
     all: BTreeMap<u64, TaskId>,
@@ -153,12 +154,29 @@ impl Database {
     pub fn get(&self, id: TaskId) -> Option<&Task> {
         #[cfg(test)]
         self.lookups.update(|count| count + 1);
-        self.tasks.get(id.as_u128()).map(|task| &**task)
+        self.tasks.get(id.as_u128())
     }
 
-    /// Returns all tasks, in the order of their ids.
+    /// Returns all tasks, in the order of their IDs. After the recovery, this can take seconds, because it decodes a large backlog.
     pub fn iter(&self) -> impl Iterator<Item = &Task> {
-        self.tasks.iter().map(|(_, task)| &**task)
+        self.tasks.range(0..=u128::MAX)
+    }
+
+    /// Returns all tasks in the order of their IDs, but may omit waiting worker tasks that are not runs, and have neither a
+    /// schedule nor `warn_after`.
+    pub fn iter_except_backlog(&self) -> impl Iterator<Item = &Task> {
+        self.tasks.unpacked()
+    }
+
+    /// Frees the memory of some waiting tasks that have been read since they were written. Call this periodically.
+    pub fn pack_backlog(&mut self) {
+        if self.has_large_backlog() {
+            self.tasks.sweep();
+        }
+    }
+
+    fn has_large_backlog(&self) -> bool {
+        self.open_len() > UNPACKED_MAX
     }
 
     /// Prepares the database for a new term of leadership. From now on, new records get higher revision numbers than all earlier
@@ -183,10 +201,7 @@ impl Database {
 
     /// Counts anew how much of its quota each kind of task uses.
     pub fn recount_usage(&mut self) {
-        self.usage.recount(
-            self.settings.quotas().map(|(kind, _)| kind),
-            self.tasks.iter().map(|(_, task)| &**task),
-        );
+        self.usage.recount(self.settings.quotas().map(|(kind, _)| kind), self.tasks.weights());
     }
 
     /// Returns how much of its quota a kind of task uses. All numbers are zero if the kind has no quota.

@@ -23,7 +23,7 @@ mod settings;
 mod task;
 mod trimming;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use proto::TaskId;
 use proto::message::UPGRADE_HINT;
 use proto::task::TaskState;
@@ -87,9 +87,6 @@ pub(crate) const ENTRY: &str = "entry";
 
 /// Number of bytes for which memory is reserved before a record is encoded. Most records are smaller.
 const RECORD_BYTES: usize = 256;
-
-/// Number of bytes from which records no longer share their memory.
-const SHARED_BYTES_MAX: usize = 32 * 1024;
 
 /// Idempotency key of a task that has been forgotten. It is kept so that another submission with the same key is still
 /// recognised.
@@ -208,7 +205,7 @@ pub(crate) fn encode_value<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 fn wrap<T: Serialize>(wrapped: &Wrapped<'_, T>) -> Bytes {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
     write(wrapped, &mut bytes);
-    Bytes::from(bytes)
+    Bytes::copy_from_slice(&bytes)
 }
 
 fn write<T: Serialize + ?Sized>(value: &T, to: &mut Vec<u8>) {
@@ -216,30 +213,22 @@ fn write<T: Serialize + ?Sized>(value: &T, to: &mut Vec<u8>) {
         .expect("plain data with string keys always encodes into memory");
 }
 
-/// Encodes many tasks for the log. Their records share memory, which saves an allocation for each. It is freed with the last of
-/// them, so whoever keeps a record for long has to copy it.
-#[derive(Debug)]
-pub(crate) struct TaskEncoder {
-    record: Vec<u8>,
-    shared: BytesMut,
-}
+/// Encodes many tasks for the log, each into memory of exactly its size.
+#[derive(Debug, Default)]
+pub(crate) struct TaskEncoder(Vec<u8>);
 
 impl TaskEncoder {
-    /// Prepares to encode about `tasks` records.
-    pub(crate) fn new(tasks: usize) -> Self {
-        let bytes = (tasks * RECORD_BYTES).min(SHARED_BYTES_MAX);
-        Self { record: Vec::with_capacity(RECORD_BYTES), shared: BytesMut::with_capacity(bytes) }
-    }
-
     pub(crate) fn encode(&mut self, task: &Task) -> Bytes {
-        self.record.clear();
-        write(&Wrapped { v: PLAIN, k: None, r: task }, &mut self.record);
-        if self.shared.capacity() < self.record.len() {
-            self.shared = BytesMut::with_capacity(self.record.len().max(SHARED_BYTES_MAX));
-        }
-        self.shared.extend_from_slice(&self.record);
-        self.shared.split().freeze()
+        self.0.clear();
+        self.0.reserve(RECORD_BYTES + task.spec.payload.len());
+        write(&Wrapped { v: PLAIN, k: None, r: task }, &mut self.0);
+        Bytes::copy_from_slice(&self.0)
     }
+}
+
+/// Decodes a record that is known to be a task of a supported format.
+pub(crate) fn decode_task(bytes: &[u8]) -> Option<Task> {
+    unwrap(bytes).ok()
 }
 
 /// Decodes the record that the log holds under `key`.

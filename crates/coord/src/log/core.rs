@@ -236,10 +236,8 @@ impl<T> Core<T> {
             self.index.prefetch(changes.iter().map(|change| change.key));
             let mut records = 0;
             for Change { key, revision, body, .. } in changes {
-                // Copied, because the index keeps the state for long, and the caller's memory may hold other states, too.
-                let kept = body.as_deref().map(Bytes::copy_from_slice);
-                if self.index.apply(Record { key, revision, body: kept }) {
-                    encoder.push(key, revision, body.as_deref());
+                if self.index.apply(Record { key, revision, body }) {
+                    encoder.push(key, revision, self.index.state(key).map(|(_, body)| &body[..]));
                     records += 1;
                 }
             }

@@ -70,6 +70,11 @@ impl<V> KeyMap<V> {
         removed
     }
 
+    /// Returns the values of the keys that begin with the byte `shard`, in no particular order.
+    pub fn shard_mut(&mut self, shard: u8) -> impl Iterator<Item = &mut V> {
+        self.tables[usize::from(shard)].values_mut()
+    }
+
     /// Returns all keys in order, with their values.
     pub fn iter(&self) -> impl Iterator<Item = (u128, &V)> {
         self.range(0..=u128::MAX)

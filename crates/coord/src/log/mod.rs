@@ -87,7 +87,7 @@ pub struct Change {
     pub key: u128,
     /// Revision of the new state. Has to grow with every change of the key.
     pub revision: u64,
-    /// The new state, encoded; `None` deletes the key.
+    /// The new state, encoded; `None` deletes the key. The log retains its memory, so it should not be part of a larger buffer.
     pub body: Option<Bytes>,
     /// True if the change may exceed the log's budget. Meant for changes that must not be refused,
     /// above all the outcomes of tasks.

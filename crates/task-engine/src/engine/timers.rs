@@ -102,6 +102,7 @@ impl Engine {
         self.fail_unplaceable(now);
         self.hook_slots.recheck();
         self.review_holds(now);
+        self.db.pack_backlog();
     }
 
     /// Purges finished tasks that need not be kept any longer, and has their payloads and output deleted.

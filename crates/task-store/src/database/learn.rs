@@ -1,5 +1,6 @@
 //! Builds the database from the log: all at once at the start of a term, or change by change on a standby.
 
+use bytes::Bytes;
 use coord::log::{Changed, Live};
 use proto::TaskId;
 use proto::task::TaskState;
@@ -9,9 +10,9 @@ use super::accounts::narrow;
 use super::ages::Ages;
 use crate::record::{self, Account, Record, Task, Unreadable};
 
-/// Change of one record in the log: its key, and its new content with the number of bytes. None means that the record was
+/// Change of one record in the log: its key, and its new content, decoded and encoded. None means that the record was
 /// deleted.
-type RecordUpdate = (u128, Option<(Record, u64)>);
+type RecordUpdate = (u128, Option<(Record, Bytes)>);
 
 impl Database {
     /// Builds the database from all records of the log.
@@ -21,7 +22,7 @@ impl Database {
     pub fn replay(live: impl IntoIterator<Item = Live>) -> Result<Self, Unreadable> {
         let mut unreadable = None;
         let records = live.into_iter().map_while(|Live { key, body, .. }| match record::decode(key, &body) {
-            Ok(record) => Some((key, Some((record, body.len() as u64)))),
+            Ok(record) => Some((key, Some((record, body)))),
             Err(error) => {
                 unreadable = Some(error);
                 None
@@ -39,7 +40,7 @@ impl Database {
     pub fn apply(&mut self, changed: impl IntoIterator<Item = Changed>) -> Result<(), Unreadable> {
         let updates = changed.into_iter().map(|Changed { key, state }| {
             let Some((_, body)) = state else { return Ok((key, None)) };
-            Ok((key, Some((record::decode(key, &body)?, body.len() as u64))))
+            Ok((key, Some((record::decode(key, &body)?, body))))
         });
         self.learn(updates.collect::<Result<Vec<_>, _>>()?);
         Ok(())
@@ -48,7 +49,7 @@ impl Database {
     fn learn(&mut self, news: impl IntoIterator<Item = RecordUpdate>) {
         let (mut accepted, mut succeeded) = (Vec::new(), Vec::new());
         for (key, state) in news {
-            let Some((record, bytes)) = state else {
+            let Some((record, body)) = state else {
                 // Any other state may have changed between two reads of the log.
                 let task = self
                     .unlearn(key)
@@ -59,14 +60,18 @@ impl Database {
             match record {
                 Record::Meta(meta) => self.meta = meta,
                 Record::Task(mut task) => {
+                    let (id, bytes) = (task.id, body.len() as u64);
                     task.charge.record_bytes = narrow(bytes);
-                    let id = task.id;
                     if self.take_out(id).is_none() {
                         self.purged.reused(id);
                         accepted.push((task.order, task.submitted_ms));
                     }
                     self.index(task);
                     self.weigh(id, bytes);
+                    // The recovery reads every task, so only the leader packs them.
+                    if self.has_large_backlog() {
+                        self.tasks.retain_record(key, &body);
+                    }
                 }
                 Record::Key(kept) => {
                     self.unload_key(key);
@@ -171,7 +176,7 @@ mod tests {
             let state = change
                 .body
                 .as_ref()
-                .map(|body| (record::decode(change.key, body).expect("readable"), body.len() as u64));
+                .map(|body| (record::decode(change.key, body).expect("readable"), body.clone()));
             (change.key, state)
         });
         news.collect()

@@ -51,8 +51,8 @@ impl Database {
                 };
                 Err(ApiError::new(ApiErrorKind::NotFound, message))
             }
-            (Some((_, task)), None) => Ok(task),
-            (Some((_, first)), Some((_, second))) => Err(ApiError::new(
+            (Some(task), None) => Ok(task),
+            (Some(first), Some(second)) => Err(ApiError::new(
                 ApiErrorKind::Ambiguous,
                 format!(
                     "task ID prefix {digits} is ambiguous (matches include {} and {}); specify more \

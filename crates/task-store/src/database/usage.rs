@@ -26,14 +26,16 @@ impl Usage {
     pub(super) fn recount<'a>(
         &mut self,
         kinds: impl Iterator<Item = &'a str>,
-        tasks: impl Iterator<Item = &'a Task>,
+        weights: impl Iterator<Item = (&'a str, Used)>,
     ) {
         self.kinds = kinds.map(|kind| (kind.to_owned(), Used::default())).collect();
         if self.kinds.is_empty() {
             return;
         }
-        for task in tasks {
-            self.reweigh(task, Used::default());
+        for (kind, weight) in weights {
+            if let Some(used) = self.kinds.get_mut(kind) {
+                (used.queued, used.bytes) = (used.queued + weight.queued, used.bytes + weight.bytes);
+            }
         }
     }
 
@@ -59,7 +61,7 @@ impl Usage {
     }
 }
 
-fn weigh(task: &Task) -> Used {
+pub(super) fn weigh(task: &Task) -> Used {
     if task.state().is_final() {
         return Used::default();
     }

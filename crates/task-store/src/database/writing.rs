@@ -46,7 +46,8 @@ impl Database {
         }
         changes.extend(self.settings.take_changes());
         changes.extend(self.entries.take_new());
-        let mut encoder = TaskEncoder::new(self.dirty.len());
+        let mut encoder = TaskEncoder::default();
+        let packs = self.has_large_backlog();
         let (mut first, mut others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.dirty));
         first.retain(|id| others.remove(id));
         for id in first.into_iter().chain(others) {
@@ -56,12 +57,16 @@ impl Database {
                 }
                 let body = encoder.encode(task);
                 let (bytes, is_final) = (body.len() as u64, task.finished_ms.is_some());
-                changes.push(change(id.as_u128(), task.revision, Some(body)));
+                let revision = task.revision;
                 task.charge.record_bytes = narrow(bytes);
                 self.charge(id);
                 if is_final {
                     self.weigh(id, bytes);
+                } else if packs {
+                    self.tasks.retain_record(id.as_u128(), &body);
+                    self.tasks.pack(id.as_u128());
                 }
+                changes.push(change(id.as_u128(), revision, Some(body)));
             }
         }
         // Final states and keys come before the tombstones of their tasks. Otherwise a surviving beginning could lack both.
