@@ -2,6 +2,7 @@
 
 use client::{Client, draw_schedule_id};
 use proto::backfill::{Backfill, BackfillPlan, BackfillRequest, NewBackfill};
+use proto::schedule::ScheduleName;
 
 use super::args::BackfillArgs;
 use super::failure::Failure;
@@ -39,6 +40,17 @@ pub(super) async fn main(client: &Client, output: Output, args: &BackfillArgs) -
         output::say(&format!("to see the progress: taskd schedule show {name}"));
     }
     Ok(Exit::Ok)
+}
+
+/// Reports that a schedule's backfill continues although its tasks are cancelled. The schedule may be removed or hidden from the user.
+pub(super) async fn report_unfinished(client: &Client, name: &ScheduleName) {
+    let backfill = client.schedule(name).await.ok().and_then(|schedule| schedule.backfill);
+    if backfill.is_some_and(|it| !it.cancelled && it.succeeded + it.failed + it.active < it.total) {
+        output::say(&format!(
+            "taskd: the backfill of schedule {name} continues to start runs\nhint: to stop it, run taskd schedule \
+             backfill {name} --cancel"
+        ));
+    }
 }
 
 /// Returns the rows that describe a backfill in the details of its schedule.

@@ -52,7 +52,13 @@ pub(super) async fn run(
             client.bulk(order.clone()).await
         }
     };
-    count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send).await
+    let schedule = order.filter.schedule.clone().filter(|_| retry.is_none());
+    let exit = count_and_apply(output, Request { action, order, yes: args.yes, dry_run: args.dry_run }, send)
+        .await?;
+    if let Some(name) = schedule {
+        super::backfill::report_unfinished(client, &name).await;
+    }
+    Ok(exit)
 }
 
 /// Reports the steps that match the filter of a cancellation but are not selected.

@@ -8,6 +8,7 @@
 //!
 //! The crate changes no task. The task engine feeds these indices and acts on their results.
 
+mod backfill_usage;
 mod fleet;
 mod hook_slots;
 mod members;
@@ -17,6 +18,7 @@ mod rates;
 mod requests;
 mod requirements;
 
+pub use self::backfill_usage::BackfillUsage;
 pub use self::fleet::Fleet;
 pub use self::fleet::calls::CallEnd;
 pub use self::fleet::quarantine::Quarantine;

@@ -3,7 +3,7 @@
 //! The task's ID follows from the schedule, the node and the boot. Once the task has been handed to the log, an entry records the
 //! boot, so that the task is not created again after it has been purged.
 
-use placement::Need;
+use placement::{BackfillUsage, Need};
 use proto::placing::NODE_LABEL;
 use proto::runner::Boot;
 use proto::schedule::{Tick, TickEnd};
@@ -12,7 +12,7 @@ use task_engine::{Annotation, Control, Engine, Now};
 use task_store::{Owner, Schedule, boot_task};
 
 use crate::Schedules;
-use crate::ticks::tick_spec;
+use crate::ticks::{admit_tick, tick_spec};
 
 /// Number of boots that one scan handles, so that other requests do not wait for long.
 const BOOTS_MAX: usize = 1_000;
@@ -24,6 +24,7 @@ impl Schedules {
         let schedules = schedules.filter_map(|(key, _)| engine.db().schedule_at(*key));
         let due: Vec<_> =
             schedules.flat_map(|schedule| new_boots(engine, schedule)).take(BOOTS_MAX).collect();
+        let mut backfills = BackfillUsage::default();
         for (key, node, boot) in due {
             let Some(schedule) = engine.db().schedule_at(key) else { continue };
             let id = boot_task(schedule.id, &node, boot.id);
@@ -37,7 +38,7 @@ impl Schedules {
             let mut spec = tick_spec(schedule, boot.at_ms, false);
             spec.labels.insert(NODE_LABEL.to_owned(), node.to_string());
             spec.rules.iter_mut().for_each(|rules| rules.fan_out = None);
-            if engine.admit(room, &spec).is_ok() {
+            if admit_tick(engine, room, &spec, &mut backfills) {
                 engine.create(now, id, spec);
                 engine.change_schedule(key, |schedule| {
                     schedule.progress.last = Some(Tick { at_ms: boot.at_ms, end: TickEnd::Task(id) });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use placement::BackfillUsage;
 use proto::TaskId;
 use proto::notify::Event;
 use proto::schedule::{Misfire, Origin, Overlap, TickEnd};
@@ -38,11 +39,12 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 struct Budget {
     tasks: usize,
     checks: usize,
+    backfills: BackfillUsage,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { tasks: TASKS_MAX, checks: CHECKS_MAX }
+        Self { tasks: TASKS_MAX, checks: CHECKS_MAX, backfills: BackfillUsage::default() }
     }
 }
 
@@ -252,7 +254,9 @@ fn create_for_tick(
         if let Some(waiting) = engine.db().waiting_duplicate(&spec) {
             return Some(TickEnd::Overlapped(waiting.id()));
         }
-        engine.admit(room, &spec).ok()?;
+        if !admit_tick(engine, room, &spec, &mut budget.backfills) {
+            return None;
+        }
         budget.tasks = budget.tasks.saturating_sub(1);
         engine.create(now, id, spec);
     }
@@ -276,6 +280,17 @@ fn create_for_tick(
     progress.last_task = Some(id);
     progress.skipped_for_it = 0;
     Some(TickEnd::Task(id))
+}
+
+/// Takes the space for the task of a regular tick from `room`. Returns false if it does not fit.
+pub(crate) fn admit_tick(
+    engine: &Engine,
+    room: &mut u64,
+    spec: &TaskSpec,
+    backfills: &mut BackfillUsage,
+) -> bool {
+    engine.admit(room, spec).is_ok()
+        || backfills.leaves_room(engine.db(), spec) && engine.admit_beyond_quota(room, spec).is_ok()
 }
 
 /// Returns the task and the tasks on which it depends, as far as they have not finished. The task itself comes last.

@@ -308,7 +308,12 @@ impl Engine {
     /// # Errors
     /// The queue, the quota or the log is full.
     pub fn admit(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.check_room(spec)?;
+        self.check_room(spec).and_then(|()| self.admit_beyond_quota(room, spec))
+    }
+
+    /// Like [`admit`](Self::admit), but ignores the quota.
+    pub fn admit_beyond_quota(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
+        self.check_queue(spec, 1)?;
         *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(log_full)?;
         Ok(())
     }

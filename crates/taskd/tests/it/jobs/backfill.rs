@@ -155,6 +155,19 @@ async fn a_waiting_backfill_run_absorbs_no_other_run_and_repetitions_do_not_accu
 }
 
 #[tokio::test]
+async fn cancelling_the_tasks_of_a_schedule_tells_how_to_stop_its_backfill() {
+    let cluster = Cluster::start(1).await;
+    apply(&cluster, "schedule.slow = { cron = '@yearly', command = ['sleep', '600'] }").await;
+    succeeds(&cluster, &["schedule", "backfill", "slow", "--from", "2010-01-01", "--to", "2020-01-01"]).await;
+    let (cancel, hint) = (["task", "cancel", "--schedule", "slow", "--yes"], "backfill slow --cancel");
+    let cancelled = succeeds(&cluster, &cancel).await;
+    assert!(cancelled.stderr.contains(hint), "{cancelled:?}");
+    succeeds(&cluster, &["schedule", "backfill", "slow", "--cancel"]).await;
+    finished(&cluster, "slow").await;
+    assert!(!succeeds(&cluster, &cancel).await.stderr.contains(hint));
+}
+
+#[tokio::test]
 async fn a_schedule_cannot_hide_the_caller_from_a_gate_without_self_approval() {
     let cluster = Cluster::start(1).await;
     let config = "job.ship.step.approve = { signal = 'go', self_approval = false }\n\
