@@ -148,7 +148,7 @@ pub(crate) async fn run(
         }
     };
     let start_by = time::Instant::now() + START_TIMEOUT;
-    let workspace_dir = workspace.as_ref().map(|it| shims.workspaces.dir(it));
+    let mut workspace_dir = workspace.as_ref().map(|it| shims.workspaces.dir(it));
     let (mut permit, mut enters_workspace) = (permit, false);
     if let Some(workspace) = workspace {
         let (own, now_ms) = (Arc::clone(&shims), clock.wall().0);
@@ -161,7 +161,8 @@ pub(crate) async fn run(
         };
         match opened.unwrap_or_else(|error| Err(OpenError::Io(error))) {
             Ok((returned, exists)) => {
-                (permit, enters_workspace) = (returned, exists && process.cwd.is_none())
+                (permit, enters_workspace) = (returned, exists && process.cwd.is_none());
+                workspace_dir = workspace_dir.map(|dir| if exists { dir } else { dir.lost() });
             }
             Err(error) => return workspace::rejected(&shims, attempt, error, &clock),
         }

@@ -8,6 +8,7 @@
 //!                                   outcome, which becomes done.json when a leader has acknowledged it;
 //!                                   archived.json bulk purged: the state of the output's upload to the archive
 //!     workspaces/<run>.<key>/       the files that the commands of a run share
+//!     workspaces/<run>.<key>.exits  the attempts that have exited in that workspace
 //!     removed/                      temporary directories of the daemon, discarded at each boot
 //!     trash/                        trees that are being removed, or could not be removed
 //!     reserve/                      space that is released for a start on a full disk
@@ -156,7 +157,8 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     open_regular(path, File::options().read(true))
 }
 
-fn open_regular(path: &Path, options: &mut fs::OpenOptions) -> io::Result<File> {
+/// Opens a file with these options. Fails if it is not a regular file.
+pub(crate) fn open_regular(path: &Path, options: &mut fs::OpenOptions) -> io::Result<File> {
     // Opening a FIFO would block otherwise. The flag has no effect on a regular file.
     let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY;
     let file = options.mode(0o600).custom_flags(flags.bits().cast_signed()).open(path)?;

@@ -1,11 +1,13 @@
 //! Workspaces: directories that the commands of a run share, and that outlive their attempts.
 //!
 //! Heartbeats list the workspaces, and the leader responds with their states. An obsolete workspace is therefore removed however long
-//! the node was absent, and the node stores nothing but the directories themselves.
+//! the node was absent, and the node stores nothing but the directories and their [records of exits](exits).
 //!
-//! **Invariant** a command never starts in a directory that has replaced an earlier one, or whose removal has begun.
+//! **Invariant** a command never starts in a directory that has replaced an earlier one, that lacks the changes of an earlier
+//! command, or whose removal has begun.
 
 mod access;
+mod exits;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +64,8 @@ impl Known {
 pub(crate) enum OpenError {
     /// The directory was removed or replaced.
     Gone,
+    /// The directory is a copy from before the exit of an earlier command.
+    Outdated,
     /// The file system cannot give several users access.
     NoAccessLists,
     Io(io::Error),
@@ -73,7 +77,14 @@ impl Workspaces {
         let mut known = BTreeMap::new();
         for entry in fs::read_dir(store.root().join(WORKSPACES))? {
             let entry = entry?;
-            if let Some(id) = entry.file_name().to_str().and_then(WorkspaceId::parse) {
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            // A record without its directory remains after a crash during the removal.
+            if let Some(dir) = name.strip_suffix(exits::SUFFIX)
+                && !entry.path().with_file_name(dir).try_exists().unwrap_or(true)
+            {
+                let _ = fs::remove_file(entry.path());
+            } else if let Some(id) = WorkspaceId::parse(&name) {
                 let changed_s = entry.metadata().map_or(0, |it| it.mtime());
                 known.insert(id, Known::used_at(u64::try_from(changed_s).unwrap_or(0).saturating_mul(1_000)));
             }
@@ -129,6 +140,10 @@ impl Workspaces {
             }
         })?;
         self.known.lock().insert(id, Known::used_at(now_ms));
+        if !exits::contains_all(&path, &workspace.exited).map_err(OpenError::Io)? {
+            return Err(OpenError::Outdated);
+        }
+        exits::create(&path).map_err(OpenError::Io)?;
         let users = workspace.users.iter().map(|user| user.as_deref().or(default_user));
         access::admit(&dir, users).map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => OpenError::NoAccessLists,
@@ -210,11 +225,11 @@ impl Workspaces {
             if moved.is_err() && is_obsolete {
                 self.trash.schedule(Path::new(WORKSPACES).join(name));
             }
-            let mut known = self.known.lock();
             if moved.is_ok() || is_obsolete {
-                known.remove(id);
+                let _ = fs::remove_file(exits::path(&self.path(*id)));
+                self.known.lock().remove(id);
             } else {
-                known.entry(*id).and_modify(|it| it.is_being_removed = false);
+                self.known.lock().entry(*id).and_modify(|it| it.is_being_removed = false);
             }
         }
         let measure = |path: &Path| usage::measure(path, |_, _, _, _| !cancel.is_cancelled());
@@ -262,7 +277,14 @@ mod tests {
 
     fn workspace(number: u64, must_exist: bool) -> Workspace {
         let id = WorkspaceId { run: TaskId::from_u128(number.into()), key: number };
-        Workspace { id, bytes_max: 1 << 20, users: vec![None], must_exist, is_for_cleanup: false }
+        Workspace {
+            id,
+            bytes_max: 1 << 20,
+            users: vec![None],
+            must_exist,
+            exited: Vec::new(),
+            is_for_cleanup: false,
+        }
     }
 
     #[test]
@@ -276,6 +298,28 @@ mod tests {
             all.known.lock().insert(id(number), known);
         }
         assert_eq!(all.condemn(&BTreeSet::new(), false), [id(2)]);
+    }
+
+    #[test]
+    fn an_incomplete_line_hides_no_later_exit_and_a_record_is_removed_with_its_workspace() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let (all, new) = (Workspaces::load(&store, 1).unwrap(), workspace(1, false));
+        let attempt = |number| proto::AttemptId { task: TaskId::from_u128(5), number };
+        let open_after = |exited| all.open(&Workspace { exited, ..workspace(1, true) }, None, 0);
+        let record = exits::path(&all.path(new.id));
+        all.open(&new, None, 0).unwrap();
+        fs::write(&record, "\n0000\0\0").unwrap();
+        all.dir(&new).record_exit(attempt(12)).unwrap();
+        open_after(vec![attempt(12)]).unwrap();
+        assert!(matches!(open_after(vec![attempt(12), attempt(1)]), Err(OpenError::Outdated)));
+
+        assert_eq!(Workspaces::load(&store, 1).unwrap().list(None), [new.id]);
+        assert!(record.exists());
+        all.sweep(&[new.id], BTreeSet::new(), &CancellationToken::new());
+        assert!(!record.exists());
+        fs::write(&record, "\n").unwrap();
+        assert!(Workspaces::load(&store, 1).unwrap().is_empty() && !record.exists());
     }
 
     #[test]

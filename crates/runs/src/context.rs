@@ -50,10 +50,7 @@ impl Runs {
             inputs: self.step_inputs(engine, task).map(Input::to_json),
             wants_result: task.step_of().is_some(),
             wants_tail: false,
-            workspace: task.step_of().and_then(|of| {
-                let active = self.active.get(&of.run)?;
-                workspace(engine, &active.run, &active.users, task)
-            }),
+            workspace: task.step_of().and_then(|of| workspace(engine, self.active.get(&of.run)?, task)),
         }
     }
 

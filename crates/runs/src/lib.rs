@@ -38,14 +38,15 @@ mod workspaces;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clock::Instant;
-use placement::Place;
+use placement::{BackfillUsage, Place};
 use proto::TaskId;
-use task_engine::RunClaim;
+use task_engine::{Engine, RunClaim};
 use task_store::EventCursor;
 
 use self::nodes::Roster;
 use self::visits::Visits;
 use self::workflows::Workflows;
+use self::workspaces::Exits;
 
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, why_gate};
@@ -75,6 +76,7 @@ pub struct Runs {
     /// Keys in `parked` that have been released.
     released: BTreeSet<String>,
     roster: Roster,
+    backfills: BackfillUsage,
     next_scan: Instant,
 }
 
@@ -86,6 +88,14 @@ struct Active {
     visits: Visits,
     /// The users of the steps that share the run's workspace.
     users: Vec<Option<String>>,
+    exits: Exits,
     /// The reason why the run cannot create its next task, and the time at which that began.
     obstacle: Option<(String, Instant)>,
+}
+
+impl Active {
+    /// Replaces the state of the run when it begins a round or moves to another node.
+    fn set_run(&mut self, engine: &Engine, run: jobs::Run) {
+        (self.exits, self.run) = (Exits::load(engine, &run), run);
+    }
 }

@@ -76,9 +76,10 @@ impl Runs {
         engine.annotate(id, Annotation::Round(RunRecord { is_placed: true, ..record }));
         if has_moved && is_by_node {
             // The node has no tasks that count, and a search would visit those of all earlier nodes.
-            active.run = Run::new(active.run.job().clone(), active.run.params().clone()).on_node(node);
+            let run = Run::new(active.run.job().clone(), active.run.params().clone()).on_node(node);
+            active.set_run(engine, run);
         } else if let Some(task) = engine.db().get(id) {
-            active.run = load_run(engine, task);
+            active.set_run(engine, load_run(engine, task));
         }
         selected
     }

@@ -153,6 +153,10 @@ pub fn plan_resume(
         );
         return Err(ApiError::new(ApiErrorKind::Conflict, message));
     }
+    // Unlike `remaining`, the list includes the nodes that this round has skipped.
+    let others =
+        visits.nodes().iter().filter(|it| !visits.has_succeeded(it) && Some(*it) != record.node.as_ref());
+    let pending_nodes = record.node.iter().chain(others).cloned().collect();
     for step in &options.from {
         record.restart.push(find_step(run, id, step)?);
     }
@@ -170,6 +174,7 @@ pub fn plan_resume(
             .map(|step| run.job().steps[step].name.clone())
             .collect(),
         steps: steps.collect(),
+        nodes: if run.job().node_by_node && !record.starts_over { pending_nodes } else { Vec::new() },
         outdated: engine.job(name).is_ok_and(|job| job != run.job()),
     };
     Ok((plan, Resumption { id, record, replacement }))

@@ -87,6 +87,7 @@ impl Runs {
     /// Starts runs, creates the tasks of their steps, and finishes them. Call this only while this node is certainly the leader.
     /// `room` is the number of bytes that new tasks may still occupy in the log, and is reduced accordingly.
     pub fn advance(&mut self, engine: &mut Control<'_>, now: Now, room: &mut u64) {
+        self.backfills = placement::BackfillUsage::default();
         self.observe(engine);
         self.apply_outcomes(engine, now);
         for key in std::mem::take(&mut self.released) {

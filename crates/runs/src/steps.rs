@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jobs::{Run, StepId};
+use placement::BackfillUsage;
 use proto::TaskId;
 use proto::job::ITEMS_MAX;
 use proto::progress::Progress;
@@ -54,11 +55,12 @@ impl Runs {
             }
             let Some(task) = engine.db().get(id) else { continue };
             let (Some(of), Some(parent)) = (task.step_of(), engine.db().run_of(task)) else { continue };
-            let Some(Active { run, .. }) = self.active.get_mut(&of.run).map(Box::as_mut) else {
+            let Some(Active { run, exits, .. }) = self.active.get_mut(&of.run).map(Box::as_mut) else {
                 continue;
             };
             let outcome = first_outcome(task);
             let Some(step) = run.finished(of.index, id, outcome) else { continue };
+            exits.add(run, task);
             let halts =
                 outcome.state != TaskState::Succeeded && run.is_halted(step) && run.failures(step) == 1;
             let id = parent.id();
@@ -144,7 +146,9 @@ impl Runs {
                 Some((record, _)) if is_running => {
                     active.visits = Visits::load(engine, id, &record);
                     engine.annotate(id, Annotation::Round(record));
-                    active.run = engine.db().get(id).map_or(active.run, |task| load_run(engine, task));
+                    if let Some(task) = engine.db().get(id) {
+                        active.set_run(engine, load_run(engine, task));
+                    }
                     self.due.insert(position);
                 }
                 None if has_succeeded => return finish_run(engine, now, id, *active, End::Complete),
@@ -238,7 +242,7 @@ impl Runs {
                 // A cleanup is always admitted. The admitted tasks of its setup limit its number.
                 *room = room.saturating_sub(record_bytes(&spec) + spec.payload.len() as u64);
             } else {
-                match admit(engine, parent.id, &spec, run.open().len() == 0, *room) {
+                match admit(engine, parent, &spec, run.open().len() == 0, *room, &mut self.backfills) {
                     Ok(left) => *room = left,
                     Err(obstacle) => {
                         rejected = Some(obstacle);
@@ -286,13 +290,22 @@ pub(crate) fn create_task(engine: &mut Control<'_>, now: Now, spec: TaskSpec) ->
 }
 
 /// Returns the room that is left in the log after the new task of a step. `is_idle` tells that its run has no unfinished task.
-fn admit(engine: &Engine, run: TaskId, spec: &TaskSpec, is_idle: bool, room: u64) -> Result<u64, Obstacle> {
+fn admit(
+    engine: &Engine,
+    parent: &Parent,
+    spec: &TaskSpec,
+    is_idle: bool,
+    room: u64,
+    backfills: &mut BackfillUsage,
+) -> Result<u64, Obstacle> {
     // The queue may be full of runs, so each can always have one task.
-    let bytes = spec.payload.len() as u64;
+    let (run, bytes) = (parent.id, spec.payload.len() as u64);
     let admitted = if is_idle { engine.check_quota(&spec.kind, bytes) } else { engine.check_room(spec) };
-    admitted.map_err(|_| {
-        Obstacle::Other(format!("the queue is full, or the quota for kind {:?} is exhausted", spec.kind))
-    })?;
+    let is_regular = parent.spec.origin.as_ref().is_some_and(|origin| !origin.backfill);
+    if admitted.is_err() && !(is_idle && is_regular && backfills.leaves_room(engine.db(), spec)) {
+        let reason = format!("the queue is full, or the quota for kind {:?} is exhausted", spec.kind);
+        return Err(Obstacle::Other(reason));
+    }
     // The space of a run's finished steps is freed only if the run continues.
     let has_steps = || engine.db().get(run).is_some_and(|it| engine.db().steps_of(it).next().is_some());
     let must_continue = || has_steps() || engine.is_exempt(run);

@@ -259,7 +259,7 @@ fn step_view(engine: &Engine, listing: &Listing<'_>, step: StepId, listed: Vec<L
         running: counts.running,
         succeeded: counts.succeeded,
         failed: counts.failed,
-        failure_allowed: run.is_failure_allowed(step) && state == StepState::Failed,
+        failure_allowed: state == StepState::Failed && run.failures(step) == 0,
         started_ms: all.clone().filter_map(first_start_ms).min(),
         finished_ms: all.filter_map(|task| task.finished_ms).max().filter(|_| state != StepState::Running),
         tasks: tasks.collect(),

@@ -1,13 +1,20 @@
 //! The leader's part of workspaces: what a command expects of its directory, and which directories a node has to retain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use jobs::Run;
 use placement::extract_requirements;
+use proto::AttemptId;
 use proto::job::{Workspace, WorkspaceId, WorkspaceState};
-use proto::task::TaskState;
+use proto::task::{AttemptEnd, TaskState};
 use task_engine::Engine;
 use task_store::Task;
+
+use crate::Active;
+
+/// Number of exits that a command expects in its workspace. The latest one would suffice, except that attempts which were running
+/// in a snapshot of a virtual machine can exit after the restore.
+const EXITS_MAX: usize = 64;
 
 /// Returns the states of the workspaces that a node stores. An obsolete state must not be sent before the log has committed.
 pub fn workspace_states(engine: &Engine, ids: Vec<WorkspaceId>) -> Vec<(WorkspaceId, WorkspaceState)> {
@@ -34,21 +41,53 @@ pub(crate) fn users(run: &Run) -> Vec<Option<String>> {
     BTreeSet::from_iter(users).into_iter().collect()
 }
 
+/// The latest attempts that have exited in a run's workspace and whose outcomes count, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Exits(VecDeque<AttemptId>);
+
+impl Exits {
+    pub(crate) fn load(engine: &Engine, run: &Run) -> Self {
+        let steps = (0..run.job().steps.len()).filter(|_| run.job().workspace_bytes.is_some());
+        let tasks = steps.flat_map(|step| run.tasks(step, 0)).filter(|(.., end)| end.is_some());
+        let mut tasks: Vec<_> = tasks.filter_map(|(_, id, _)| engine.db().get(id)).collect();
+        tasks.sort_by_key(|task| task.finished_ms);
+        let mut exits = Self::default();
+        tasks.into_iter().for_each(|task| exits.add(run, task));
+        exits
+    }
+
+    /// Adds the task of a step that has finished.
+    pub(crate) fn add(&mut self, run: &Run, task: &Task) {
+        self.0.extend(last_exit(run, task));
+        if self.0.len() > EXITS_MAX {
+            self.0.pop_front();
+        }
+    }
+}
+
+/// Returns the last attempt of a task that has exited in the run's workspace. A node records only such attempts reliably.
+fn last_exit(run: &Run, task: &Task) -> Option<AttemptId> {
+    let step = run.step_of(task.step_of()?).filter(|_| run.job().workspace_bytes.is_some())?;
+    let is_command = run.is_bound(step) && task.spec.kind == "exec" && !task.is_for_worker();
+    let exited = task.attempts.iter().rfind(|it| matches!(it.end, Some(AttemptEnd::Exited { .. })))?;
+    (is_command && run.node() == Some(&exited.node))
+        .then(|| AttemptId { task: task.id(), number: exited.number })
+}
+
 /// Returns the workspace of a step's task, if it has one.
-pub(crate) fn workspace(
-    engine: &Engine,
-    run: &Run,
-    users: &[Option<String>],
-    task: &Task,
-) -> Option<Workspace> {
+pub(crate) fn workspace(engine: &Engine, active: &Active, task: &Task) -> Option<Workspace> {
+    let Active { run, users, exits, .. } = active;
     let (bytes_max, of) = (run.job().workspace_bytes?, task.step_of()?);
     let step = run.step_of(of).filter(|step| run.is_bound(*step))?;
     let key = engine.db().run_of(task)?.run.as_ref()?.workspace?;
+    // A checkpoint refers to the files of the task's earlier attempts.
+    let own = last_exit(run, task).filter(|_| task.checkpoint.is_some());
     Some(Workspace {
         id: WorkspaceId { run: of.run, key },
         bytes_max,
-        users: users.to_vec(),
+        users: users.clone(),
         must_exist: task.checkpoint.is_some() || has_files(engine, run),
+        exited: exits.0.iter().copied().chain(own).collect(),
         is_for_cleanup: run.is_cleanup(step),
     })
 }

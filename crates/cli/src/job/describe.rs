@@ -74,7 +74,13 @@ pub(super) fn plan(plan: &ResumePlan) -> String {
         let tone = if action == "keep" { Tone::Plain } else { Tone::Busy };
         (tone, vec![step.name.clone(), definition.to_owned(), action.to_owned()])
     });
-    table(&["STEP", "DEFINITION", "ACTION"], &rows.collect::<Vec<_>>())
+    let steps = table(&["STEP", "DEFINITION", "ACTION"], &rows.collect::<Vec<_>>());
+    let nodes: Vec<_> = plan.nodes.iter().map(|node| node.as_str()).collect();
+    if nodes.is_empty() {
+        steps
+    } else {
+        format!("{steps}\n\nremaining nodes, in order: {}", nodes.join(", "))
+    }
 }
 
 /// Formats a table of runs. With `is_history`, it shows their finish times instead of their ages.

@@ -87,7 +87,10 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
     }
     let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
     output::say(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
-    if !run.task.archived {
+    // A plain retry does not help if the reason recommends an option.
+    if !run.task.archived
+        && !run.task.note.as_ref().is_some_and(|note| note.contains("; use taskd job resume --"))
+    {
         output::say(&format!("hint: to resume it, run taskd task retry {id}"));
     }
     exit

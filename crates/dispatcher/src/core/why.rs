@@ -66,6 +66,8 @@ impl Core {
             // A retry would be rejected.
             remedy = None;
         }
+        // A plain retry does not help if the reason recommends an option.
+        let remedy = remedy.filter(|_| !reason.contains("; use taskd job resume --"));
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy, cause, cancelled_dependents }
     }

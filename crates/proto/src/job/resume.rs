@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::TaskId;
+use crate::{NodeId, TaskId};
 
 /// Options for resuming a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,9 @@ pub struct ResumePlan {
     pub cleanups: Vec<String>,
     /// The steps, in the order of the definition with which the run continues.
     pub steps: Vec<PlannedStep>,
+    /// The nodes that remain if the run proceeds node by node, in their order. Empty if the run selects its nodes anew.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeId>,
     /// Whether the job's current definition differs from the one with which the run continues.
     pub outdated: bool,
 }

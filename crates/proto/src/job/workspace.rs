@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::TaskId;
+use crate::{AttemptId, TaskId};
 
 /// The identity of a workspace, which is also the name of its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -41,7 +41,9 @@ pub struct Workspace {
     pub users: Vec<Option<String>>,
     /// Whether an earlier command may have left files, so that the node must not create the directory.
     pub must_exist: bool,
-    /// Whether the command is a cleanup, which runs even if the directory is missing or too large.
+    /// The latest attempts that have exited in the workspace. If the node has no record of one, its copy is outdated.
+    pub exited: Vec<AttemptId>,
+    /// Whether the command is a cleanup, which runs even if the directory is missing, outdated or too large.
     pub is_for_cleanup: bool,
 }
 

@@ -29,6 +29,10 @@ pub(super) fn rejected(shims: &Shims, attempt: AttemptId, error: OpenError, cloc
             "the run's workspace no longer exists on {node}, because it was deleted or removed to free space; use taskd job \
              resume --start-over"
         ),
+        OpenError::Outdated => format!(
+            "the run's workspace on {node} lacks the changes of an earlier step, because it was restored from an older \
+             snapshot or backup; use taskd job resume --start-over"
+        ),
         OpenError::NoAccessLists => {
             format!(
                 "the steps of a workspace have different users, but the file system on {node} does not support ACLs"

@@ -92,7 +92,7 @@ pub(super) fn run(
         Err(NotStarted::Failed(fault)) => fault.into(),
     };
     let Observed { leftovers, mut usage, checkpoint, stdout, pool } = observed;
-    let end = settle_workspace(&start.task, end, started_ms);
+    let end = settle_workspace(&start, end, started_ms);
     let (End { end, began, node_failed }, result) = collect_result(&start.task, end, &stdout);
     if let Some(usage) = &mut usage {
         usage.output_bytes = capture.total();
@@ -139,18 +139,18 @@ fn read_order(dir: &Path, state: &ShimState) -> io::Result<Option<StartFile>> {
     }
 }
 
-/// Makes the workspace of a task that has exited durable. Returns another end if that fails, or if a successful task has made the
-/// workspace too large.
-fn settle_workspace(task: &Task, end: End, started_ms: u64) -> End {
+/// Makes the workspace of a task that has exited durable, and records the exit. Returns another end if that fails, or if a successful
+/// task has made the workspace too large.
+fn settle_workspace(StartFile { attempt, task, .. }: &StartFile, end: End, started_ms: u64) -> End {
     let workspace = task.context.as_ref().and_then(|context| context.workspace.as_ref());
     let Some(workspace) = workspace.filter(|_| matches!(end.end, AttemptEnd::Exited { .. })) else {
         return end;
     };
     let is_item = task.env.iter().any(|(name, _)| name == "TASKD_ITEM_INDEX");
-    match workspace.sync(started_ms, is_item).map(|bytes| workspace.excess(bytes)) {
-        _ if !end.end.is_success() => end,
-        Ok(None) => end,
-        Ok(Some(message)) => AttemptEnd::Refused { message }.into(),
+    let synced = workspace.sync(started_ms, is_item);
+    match synced.and_then(|bytes| workspace.record_exit(*attempt).map(|()| workspace.excess(bytes))) {
+        Ok(Some(message)) if end.end.is_success() => AttemptEnd::Refused { message }.into(),
+        Ok(_) => end,
         Err(error) => End { began: true, ..Fault::own("write the workspace to disk", &error).into() },
     }
 }

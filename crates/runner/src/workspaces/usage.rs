@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use proto::AttemptId;
 use removal::Directory;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, fsync, openat, statat, syncfs};
 use serde::{Deserialize, Serialize};
@@ -38,10 +39,21 @@ impl WorkspaceDir {
             format!("the workspace has more than {DEPTH_MAX} levels of directories")
         } else {
             format!(
-                "the workspace exceeds its limit of {} MiB; raise the job's workspace size",
+                "the workspace exceeds its limit of {} MiB; use taskd job resume --current-definition after raising \
+                 the job's workspace size",
                 bytes_max >> 20
             )
         })
+    }
+
+    /// Returns a path that does not exist, for a cleanup that must not use the workspace.
+    pub(crate) fn lost(self) -> Self {
+        Self { path: self.path.with_extension("lost"), ..self }
+    }
+
+    /// Records that an attempt has exited. Must follow [`sync`](Self::sync). Blocking.
+    pub(crate) fn record_exit(&self, attempt: AttemptId) -> io::Result<()> {
+        super::exits::append(&self.path, attempt)
     }
 
     /// Forces the changes since `started_ms` to disk, so that a power failure cannot take the files of a finished step. Returns the

@@ -15,7 +15,14 @@ const SUCCESS: AttemptEnd = AttemptEnd::Exited { code: 0 };
 
 fn workspace(key: u64, must_exist: bool) -> Workspace {
     let id = WorkspaceId { run: TaskId::from_u128(7), key };
-    Workspace { id, bytes_max: 1 << 20, users: vec![None], must_exist, is_for_cleanup: false }
+    Workspace {
+        id,
+        bytes_max: 1 << 20,
+        users: vec![None],
+        must_exist,
+        exited: Vec::new(),
+        is_for_cleanup: false,
+    }
 }
 
 async fn run(
@@ -63,6 +70,32 @@ async fn a_workspace_is_bounded_and_is_removed_without_following_its_links() {
     assert_refused(&run(&node, &link, 4, workspace(1, true), None, "true").await, "no longer exists");
     let script = r#"test -n "$TASKD_WORKSPACE" -a ! -e "$TASKD_WORKSPACE""#;
     assert_eq!(run(&node, &link, 5, for_cleanup(), None, script).await, SUCCESS);
+}
+
+#[tokio::test]
+async fn a_workspace_that_was_restored_from_an_older_copy_is_rejected() {
+    let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
+    let node = Node::boot(options(dir.path(), &link, 1), &link).await;
+    let after = |numbers: &[u128]| Workspace {
+        exited: numbers.iter().map(|n| attempt(*n)).collect(),
+        ..workspace(1, !numbers.is_empty())
+    };
+    let copy = |from: &str, to: &str| {
+        let mut command = std::process::Command::new("cp");
+        assert!(command.args(["-a", from, to]).current_dir(dir.path()).status().unwrap().success());
+    };
+    assert_eq!(run(&node, &link, 1, after(&[]), None, "echo old >data").await, SUCCESS);
+    copy("runner/workspaces", "backup");
+    let failure = AttemptEnd::Exited { code: 3 };
+    assert_eq!(run(&node, &link, 2, after(&[1]), None, "echo new >data; exit 3").await, failure);
+    assert_eq!(run(&node, &link, 3, after(&[1, 2]), None, "grep new data").await, SUCCESS);
+
+    copy("backup/.", "runner/workspaces");
+    assert_refused(&run(&node, &link, 4, after(&[1, 2]), None, "true").await, "older snapshot");
+    let for_cleanup = Workspace { is_for_cleanup: true, ..after(&[1, 2]) };
+    let script = r#"test ! -e data -a ! -e "$TASKD_WORKSPACE""#;
+    assert_eq!(run(&node, &link, 5, for_cleanup, None, script).await, SUCCESS);
+    assert_eq!(run(&node, &link, 6, after(&[1]), None, "grep old data").await, SUCCESS);
 }
 
 #[tokio::test]

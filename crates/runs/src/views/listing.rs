@@ -112,7 +112,7 @@ impl<'a> Listing<'a> {
     pub(super) fn state(&self, step: StepId) -> StepState {
         let current = self.run.state(step, self.is_stopped);
         let has_earlier = !self.earlier[step].is_empty();
-        match current {
+        let state = match current {
             _ if !self.run.job().node_by_node => current,
             _ if self.is_between_nodes() && self.is_finished && has_earlier => StepState::Succeeded,
             _ if self.is_between_nodes() && self.is_finished && !self.is_stopped => StepState::Skipped,
@@ -121,7 +121,10 @@ impl<'a> Listing<'a> {
             StepState::Failed if !self.run.is_failure_allowed(step) => current,
             _ if self.tasks(step, 0).next().is_none() => StepState::Pending,
             _ => StepState::Running,
-        }
+        };
+        // The failures on finished nodes are allowed ones.
+        let has_failed = || self.earlier[step].iter().any(|(.., end)| *end != Some(TaskState::Succeeded));
+        if state == StepState::Succeeded && has_failed() { StepState::Failed } else { state }
     }
 
     fn is_between_nodes(&self) -> bool {

@@ -46,3 +46,38 @@ async fn a_workspace_outlasts_the_daemon_and_a_run_never_continues_without_it() 
     succeeds(&cluster, &["job", "status", id, "--wait"]).await;
     until("the workspace is removed", SOON, async || (!path(1).exists()).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_fails_in_a_workspace_that_was_restored_or_is_too_large() {
+    let cluster = Cluster::start(1).await;
+    let jobs = r#"
+        [job.restored]
+        workspace = true
+        params.dir = { pattern = "/.+" }
+        step.save.command = ["sh", "-ec", 'cp -a "$TASKD_WORKSPACE" "$TASKD_WORKSPACE.exits" "$TASKD_PARAM_DIR"; echo "$TASKD_WORKSPACE" >"$TASKD_PARAM_DIR/../path"']
+        step.check = { command = ["false"], after = ["save"] }
+        [job.large]
+        workspace = "1MiB"
+        step.fill.command = ["sh", "-c", "head -c 2000000 /dev/urandom >data"]
+    "#;
+    apply(&cluster, jobs).await;
+    let backup = cluster.dir.path().join("backup");
+    fs::create_dir(&backup).unwrap();
+    let param = format!("dir={}", backup.display());
+    let ran = cluster.cli(&["job", "run", "restored", "--param", &param, "--wait"]).await;
+    ran.refused(1, &["step check failed", "taskd task retry"]);
+    let path = PathBuf::from(&lines(&cluster.dir.path().join("path"))[0]);
+    let mut restore = std::process::Command::new("cp");
+    assert!(restore.arg("-a").arg(backup.join(".")).arg(path.parent().unwrap()).status().unwrap().success());
+    succeeds(&cluster, &["task", "retry", ran.stdout.trim()]).await;
+    let restored = cluster.cli(&["job", "status", ran.stdout.trim(), "--wait"]).await;
+    let large = cluster.cli(&["job", "run", "large", "--wait"]).await;
+    for (ran, advice) in
+        [(restored, "backup; use taskd job resume --start-over"), (large, "--current-definition")]
+    {
+        assert!(
+            ran.code != 0 && ran.stderr.contains(advice) && !ran.stderr.contains("task retry"),
+            "{ran:?}"
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Runs of jobs and tasks on all nodes.
 
 mod alerts;
+mod backfills;
 mod branches;
 mod cleanup_faults;
 mod cleanups;

@@ -54,9 +54,20 @@ fn a_run_that_starts_over_repeats_the_finished_nodes() {
     let (now, preview) = (leader.cluster.now(), Resume { dry_run: true, ..Resume::default() });
     let plan = leader.core().resume_run(now, &run.to_string(), &preview).unwrap();
     assert!(plan.steps.iter().all(|step| step.action == proto::job::StepAction::Continue), "{plan:?}");
+    assert_eq!(plan.nodes, ["n1", "n2"].map(|node| node.parse::<proto::NodeId>().unwrap()));
     leader.resume(run, &Resume { start_over: true, ..Resume::default() });
     leader.succeed_in_turn(&format!("start@n1 {}", turns("n0 n1 n2")));
     assert_eq!(leader.task(run).state(), TaskState::Succeeded);
+}
+
+#[test]
+fn an_allowed_failure_on_a_finished_node_is_shown_as_such() {
+    let steps = vec![JobStep { allow_failure: Some(Default::default()), ..step("a", &[]) }];
+    let (mut leader, run) = begin(Job { node_by_node: true, ..valid_job(steps) });
+    leader.exit("a@n0", 1, None);
+    leader.succeed_in_turn("a@n1 a@n2");
+    assert_eq!(leader.states(run), (TaskState::Succeeded, "failed".to_owned()));
+    assert!(leader.core().run_view(&run.to_string(), &RunQuery::default()).unwrap().steps[0].failure_allowed);
 }
 
 #[test]

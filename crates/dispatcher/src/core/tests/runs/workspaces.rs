@@ -32,8 +32,13 @@ fn a_resumed_run_returns_to_its_workspace_which_lasts_until_the_run_succeeds() {
     leader.set_drained("n0", false);
     let first = workspace(&leader, "extract").unwrap();
     assert_eq!((leader.node_of("extract").as_str(), first.must_exist), ("n1", false));
-    leader.exit("extract", 0, None);
-    leader.exit("load[0]", 0, None);
+    assert!(first.exited.is_empty());
+    let mut exited = Vec::new();
+    for name in ["extract", "load[0]"] {
+        exited.push(leader.running()[name]);
+        leader.exit(name, 0, None);
+        assert_eq!(workspace(&leader, "load[1]").unwrap().exited, exited);
+    }
     assert_eq!(state(&leader, first.id), WorkspaceState::Active);
     assert_eq!(
         state(&leader, WorkspaceId { run: TaskId::from_u128(9), ..first.id }),
@@ -44,7 +49,7 @@ fn a_resumed_run_returns_to_its_workspace_which_lasts_until_the_run_succeeds() {
     assert_eq!(state(&leader, first.id), WorkspaceState::Resumable);
     leader.retry(run);
     assert_eq!(leader.node_of("load[1]"), "n1");
-    assert_eq!(workspace(&leader, "load[1]"), Some(Workspace { must_exist: true, ..first.clone() }));
+    assert_eq!(workspace(&leader, "load[1]"), Some(Workspace { must_exist: true, exited, ..first.clone() }));
     leader.exit("load[1]", 0, None);
     assert_eq!(state(&leader, first.id), WorkspaceState::Obsolete);
 }
@@ -65,11 +70,26 @@ fn a_run_fails_without_its_node_and_can_start_over_on_another() {
     leader.pass(2_000);
     leader.resume(run, &Resume { start_over: true, ..Resume::default() });
     let second = workspace(&leader, "extract").unwrap();
-    assert!(leader.node_of("extract") != node && !second.must_exist);
+    assert!(leader.node_of("extract") != node && !second.must_exist && second.exited.is_empty());
     assert_eq!(
         [first.id, second.id].map(|id| state(&leader, id)),
         [WorkspaceState::Obsolete, WorkspaceState::Active]
     );
+}
+
+#[test]
+fn each_node_of_a_run_expects_only_its_own_exits() {
+    let steps = vec![step("build", &[]), step("install", &[("build", Success)])];
+    let (mut leader, _) =
+        begin(Job { workspace_bytes: Some(1 << 20), node_by_node: true, ..valid_job(steps) });
+    for node in ["n0", "n1"] {
+        let (build, install) = (format!("build@{node}"), format!("install@{node}"));
+        assert!(workspace(&leader, &build).unwrap().exited.is_empty());
+        let attempt = leader.running()[&build];
+        leader.exit(&build, 0, None);
+        assert_eq!(workspace(&leader, &install).unwrap().exited, [attempt]);
+        leader.exit(&install, 0, None);
+    }
 }
 
 #[test]
