@@ -2,14 +2,14 @@
 //!
 //! A rename cannot be distinguished from a removal and an addition, and the commands may change with it. Therefore, a job or schedule
 //! that limits overlaps is a *successor* of every run that was submitted before it was added, and whose own job or schedule has been
-//! removed. Such a run and the runs of its successor wait for each other.
+//! removed. Such a run and the runs of its successor wait for each other. Schedules of two different jobs that both exist are unrelated.
 
 use std::collections::BTreeSet;
 
 use proto::config::Workload;
-use proto::job::JobName;
+use proto::job::{Job, JobName};
 use proto::schedule::{Overlap, ScheduleName, ScheduleSpec};
-use proto::task::Limit;
+use proto::task::{Limit, TaskSpec};
 use task_store::{Owner, Schedule, Task};
 
 use super::Engine;
@@ -63,6 +63,7 @@ impl Engine {
             && schedule.is_newer_than(run.submitted_ms)
             && self.db.schedule(&origin.schedule).is_none()
             && is_related()
+            && !run_different_jobs([&schedule.spec.task, &run.spec], |name| Some(&self.jobs.get(name)?.0))
     }
 
     /// Returns true if a removed schedule belonged to the cluster configuration.
@@ -160,6 +161,7 @@ impl Engine {
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)
                     && self.db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
+                    && !run_different_jobs([&it.spec.task, &oldest.spec], |name| planned.jobs.get(name))
             });
             notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str()).collect()));
         }
@@ -184,6 +186,12 @@ impl Engine {
 /// Returns the name of the entry with the time at which a job was added. Older leaders ignore it, because no job has this name.
 pub(super) fn added_entry(job: &JobName) -> String {
     format!("added {job}")
+}
+
+/// Returns true if both tasks run existing jobs, and their steps differ.
+fn run_different_jobs<'a>(specs: [&TaskSpec; 2], job: impl Fn(&JobName) -> Option<&'a Job>) -> bool {
+    let [one, other] = specs.map(|spec| spec.rules().job.as_ref().and_then(&job));
+    one.zip(other).is_some_and(|(one, other)| one.steps != other.steps)
 }
 
 fn limits_overlaps(spec: &ScheduleSpec) -> bool {

@@ -178,3 +178,30 @@ fn a_removed_schedule_delays_no_schedule_that_allows_overlaps() {
     leader.pass(5_000);
     assert_eq!(running(&leader).len(), 2);
 }
+
+#[test]
+fn a_removed_schedule_does_not_delay_the_schedule_of_another_job() {
+    let scheduled = |mut workload: Workload, name: &str, job: &str| {
+        let spec =
+            ScheduleSpec { overlap: Overlap::Forbid, ..ScheduleSpec::new("*/5 * * * * *", run_of(job)) };
+        workload.schedules.insert(name.parse().unwrap(), PlannedSchedule { spec, paused: None });
+        workload
+    };
+    let mut copied = jobs(&["j"]);
+    copied.jobs.insert("k".parse().unwrap(), copied.jobs.values().next().unwrap().clone());
+    for (mut planned, job, is_rename) in [
+        (jobs(&["j", "k"]), "k", false),
+        (jobs(&["j", "k"]), "j", true),
+        (jobs(&["k"]), "k", true),
+        (copied, "k", true),
+    ] {
+        planned.jobs.values_mut().for_each(|job| job.concurrency = None);
+        let mut leader = Leader::new(scheduled(jobs(&["j"]), "s", "j"));
+        leader.pass(5_000);
+        let planned = scheduled(planned, "t", job);
+        assert_eq!(notes(&mut leader, &planned).contains("the runs of t wait"), is_rename);
+        leader.configure(planned);
+        leader.pass(6_000);
+        assert_eq!(running(&leader).len(), if is_rename { 1 } else { 2 }, "{job} {is_rename}");
+    }
+}
