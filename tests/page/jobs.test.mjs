@@ -116,6 +116,20 @@ test("jobs and runs are accessible and fit the window: light and dark, wide and 
   }
 });
 
+test("a task of a @reboot schedule has no scheduled time to run again", options, async () => {
+  const { tasks, schedules } = browser.mock.cluster("night");
+  const { id, spec } = tasks.find((task) => task.spec.origin && task.finished_ms);
+  const schedule = schedules.find(({ name }) => name === spec.origin.schedule);
+  const page = await browser.page(`${browser.at("night")}#task?id=${id}`);
+  const again = page.getByRole("button", { name: "Run again…" });
+  await again.waitFor();
+  schedule.spec.cron = "@reboot";
+  await Promise.all([page.waitForResponse("**/v1/schedules*"), page.reload()]);
+  await page.getByRole("button", { name: "Retry", exact: true }).waitFor();
+  assert.equal(await again.count(), 0);
+  assert.deepEqual(page.wrong, []);
+});
+
 test("an acknowledged failure no longer needs attention, and names its author", options, async () => {
   const page = await visit("");
   const entry = page.locator(".problems li", { hasText: "step copy failed" });

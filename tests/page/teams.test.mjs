@@ -91,6 +91,13 @@ test("an operator cancels a run without its cleanup, and resumes it from a step 
   await button(page, "Resume from…").click();
   await row("prepare", "keep");
   await row("start", "run first, and again after its setup");
+  await page.getByLabel("Start over").check();
+  await row("prepare", "run");
+  await page.getByLabel("pending cleanups").check();
+  await row("start", "run");
+  await page.getByLabel("pending cleanups").uncheck();
+  await page.getByLabel("Start over").uncheck();
+  await row("prepare", "keep");
   await page.getByLabel("Also repeat from").selectOption("prepare");
   await page.getByLabel("current definition").check();
   await row("prepare", "run");

@@ -28,10 +28,11 @@ orders.cancelWithoutCleanup = (id) => attempt(async () => {
 });
 
 /** @type {(plan: ResumePlan) => Html} */
-function planTable({ steps, cleanups, outdated }) {
+function planTable({ steps, cleanups, nodes, outdated }) {
   /** @type {(step: ResumePlan["steps"][number]) => string} */
   const describe = ({ name, action }) => (!cleanups.includes(name) ? ACTIONS[action] ?? "run" : action === "keep" ? "run first" : "run first, and again after its setup");
   return html`${outdated ? html`<p class="dim">The job has changed since this run began.</p>` : nothing}
+    ${nodes ? html`<p>Remaining nodes: ${nodes.join(", ")}</p>` : nothing}
     <div class="preview" tabindex="0" role="group" aria-label="Steps that will run"><table>
       ${head(["Step"], ["Action"])}
       <tbody>${steps.map((step) => html`<tr class=${describe(step) === "keep" ? "dim" : ""}>

@@ -3,7 +3,7 @@ import { get, now, part } from "./api.js";
 import { backfillSection } from "./backfill.js";
 import { reads } from "./cluster.js";
 import { command, quote } from "./command.js";
-import { count, plural, span, when } from "./format.js";
+import { count, isReboot, plural, span, when } from "./format.js";
 import { archiveLinks, bar, head, loading, named, nothing as empty, order, some, toJob, toSchedule, toTask, toTasks } from "./parts.js";
 import { BAD, isFinal, state, tone } from "./states.js";
 import { s } from "./store.js";
@@ -84,15 +84,14 @@ export function schedule() {
   if (s.schedule.missing) return empty(`Schedule ${s.filter.name} not found.`, html`<a href="#">All schedules</a>`);
   const { name, spec, paused, trouble, next_ms, runs = [], counts, created_ms } = s.schedule;
   const longest = Math.max(1, ...runs.map(took));
-  const isReboot = /^\s*@reboot/i.test(spec.cron);
   const run = command(spec.task);
   const job = spec.task.rules?.job;
   return html`<article>
     <header>
       <h1 tabindex="-1"><small>Schedule</small> ${name}</h1> ${stands(s.schedule)}
-      <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${isReboot ? nothing : order("backfill", name, "Backfill…", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
+      <span class="acts">${archiveLinks("schedule", name)} ${order("trigger", name, "Run now", spec.task.owner)} ${isReboot(spec.cron) ? nothing : order("backfill", name, "Backfill…", spec.task.owner)} ${order(paused ? "start" : "pause", name, paused ? "Resume" : "Pause", spec.task.owner)}</span>
     </header>
-    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : isReboot ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
+    <p class="why">${trouble ? named(trouble) : next_ms[0] ? `Next run: ${when(next_ms[0], now())} (in ${span(next_ms[0] - now())})` : paused ? "This schedule will not run until it is resumed" : isReboot(spec.cron) ? "Runs on each matching node after its machine boots" : "No further runs are scheduled"}</p>
     ${backfillSection(s.schedule)}
     <div class="columns">
       <section>

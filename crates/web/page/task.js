@@ -3,7 +3,7 @@ import { get, now } from "./api.js";
 import { chosen, outcome, result, tries } from "./attempts.js";
 import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
-import { clock, duration, isRun, moment, plural, span, title, when } from "./format.js";
+import { clock, duration, isReboot, isRun, moment, plural, span, title, when } from "./format.js";
 import { approvalFacts, openSignals } from "./gates.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
@@ -62,9 +62,12 @@ function actions(view) {
     ${operatorActions(view)}
     ${live && BAD.includes(view.state) && !view.acknowledged && !step ? order("acknowledge", id, "Acknowledge", spec.owner, job) : nothing}
     ${job && view.finished_ms && canStart(job) && !hasHiddenParams() ? html`<button data-do="runAgain" value=${job}>Run again…</button>` : nothing}
-    ${!job && view.finished_ms && spec.origin && !spec.origin.triggered ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
+    ${!job && view.finished_ms && hasTick(spec) ? order("backfillTick", id, "Run again…", spec.owner) : nothing}
     ${submit ? copy(submit, "Copy as command") : nothing}`;
 }
+
+/** Returns true if a backfill can repeat the task. A trigger or a boot is not a scheduled time. */
+const hasTick = ({ origin }) => origin && !origin.triggered && s.schedules && !isReboot(s.schedules.find(({ name }) => name === origin.schedule)?.spec.cron);
 
 /** A repetition would replace the parameters that the user may not read with their defaults. */
 const hasHiddenParams = () => s.job?.params?.length > 0 && Object.keys(s.run?.params ?? {}).length === 0;

@@ -95,6 +95,7 @@ interface BackfillPlan {
 interface ResumePlan {
   cleanups: string[];
   steps: { name: string; action: string; changed: boolean }[];
+  nodes?: string[];
   outdated: boolean;
 }
 
