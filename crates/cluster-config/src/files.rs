@@ -15,7 +15,7 @@ use crate::{ClusterConfig, Problem, TEXT_BYTES_MAX, parse};
 /// The number of errors that are described.
 const ERRORS_MAX: usize = 100;
 
-/// One file of a configuration.
+/// A named part of a configuration that consists of several files.
 #[derive(Clone, Debug)]
 pub struct File {
     /// The name for messages and comments. It must not contain control characters.

@@ -141,56 +141,44 @@ fn container_command(words: &[&str]) -> Option<String> {
 mod tests {
     #[test]
     fn commands_that_probably_do_not_work_are_reported() {
-        let step = "[job.j]\nparams.volume = 'v'\nstep.s.";
-        let schedule = "[schedule.s]\ncron = '@daily'\n";
-        for (section, keys, expected) in [
+        let steps = [
             (
-                step,
-                "command = ['ls', '--of={volumne}']",
+                "['ls', '--of={volumne}']",
                 "job.j.step.s.command: {volumne} is not replaced: did you mean {volume}",
             ),
-            (step, "command = ['sh', '-c', 'ls {volumne} | awk 1']", "did you mean {volume}"),
-            (step, "command = ['ls', '{node}']\nnode_by_node = true", ""),
-            (step, "command = ['ls', '/{date}']", "no such parameter"),
-            (step, "command = ['ls', '/{steps.other}']", "no such step"),
-            (step, "command = ['ls', '/{item}']", "no for_each"),
-            (
-                step,
-                "kind = 'noop'\nstep.s.payload = { path = '/{volumne}' }",
-                "job.j.step.s.payload: {volumne}",
-            ),
-            (
-                schedule,
-                "command = ['load', '{date}']",
-                "schedule.s.command: {date} is not replaced: a schedule has",
-            ),
-            (schedule, "command = ['ssh', 'node1', 'load', '{date}']", "{date} is not replaced"),
-            (schedule, "command = ['borg', 'create', 'repo::{hostname}']", ""),
-            (schedule, "command = ['python3.12', '-c', 'print({a})']", ""),
-            (schedule, "command = ['load']\nenv.DAY = '{tick}'", "schedule.s.env: {tick}"),
-            (step, "command = ['docker', 'run', 'image']", "docker run starts processes outside"),
-            (schedule, "command = ['sh', '-c', 'cd /a&&sudo /bin/podman run x']", "podman run starts"),
-            (
-                step,
-                "command = ['docker', '--context', 'a', 'compose', '-f', 'b.yml', 'run', 'x']",
-                "docker compose run",
-            ),
-            (
-                step,
-                "command = ['sh', '-c', 'nerdctl pull x; nerdctl container exec x y']",
-                "nerdctl container exec",
-            ),
-            (
-                step,
-                "command = ['ls', '{volume}', '{{volume}}', '{{date}}', '${HOME}', '%{http_code}', '{}', '{a,b}', '{é']",
-                "",
-            ),
-            (schedule, "command = ['sh', '-c', \"ls | awk '{print}'\"]", ""),
-            (schedule, "command = ['sh', '-c', 'docker pull run; cargo run']", ""),
-        ] {
-            let warnings = crate::parse(&format!("{section}{keys}"), 0).unwrap().command_warnings();
-            assert_eq!(warnings.len(), usize::from(!expected.is_empty()), "{keys}: {warnings:?}");
-            assert!(warnings.concat().contains(expected), "{keys}: {warnings:?}");
+            ("['sh', '-c', 'ls {volumne} | awk 1']", "did you mean {volume}"),
+            ("['ls', '{node}']\nnode_by_node = true", ""),
+            ("['ls', '/{date}']", "no such parameter"),
+            ("['ls', '/{steps.other}']", "no such step"),
+            ("['ls', '/{item}']", "no for_each"),
+            ("['docker', 'run', 'image']", "docker run starts processes outside"),
+            ("['docker', '--context', 'a', 'compose', '-f', 'b.yml', 'run', 'x']", "docker compose run"),
+            ("['sh', '-c', 'nerdctl pull x; nerdctl container exec x y']", "nerdctl container exec"),
+            ("['ls', '{volume}', '{{volume}}', '{{date}}', '${HOME}']", ""),
+            ("['ls', '%{http_code}', '{}', '{a,b}', '{é']", ""),
+        ];
+        let payloads = [("{ path = '/{volumne}' }", "job.j.step.s.payload: {volumne}")];
+        let schedules = [
+            ("['load', '{date}']", "schedule.s.command: {date} is not replaced: a schedule has"),
+            ("['ssh', 'node1', 'load', '{date}']", "{date} is not replaced"),
+            ("['borg', 'create', 'repo::{hostname}']", ""),
+            ("['python3.12', '-c', 'print({a})']", ""),
+            ("['load']\nenv.DAY = '{tick}'", "schedule.s.env: {tick}"),
+            ("['sh', '-c', 'cd /a&&sudo /bin/podman run x']", "podman run starts"),
+            ("['sh', '-c', \"ls | awk '{print}'\"]", ""),
+            ("['sh', '-c', 'docker pull run; cargo run']", ""),
+        ];
+        check("[job.j]\nparams.volume = 'v'\nstep.s.command", &steps);
+        check("[job.j]\nparams.volume = 'v'\nstep.s.kind = 'noop'\nstep.s.payload", &payloads);
+        check("[schedule.s]\ncron = '@daily'\ncommand", &schedules);
+    }
+
+    /// Checks the warning for each value of the key with which `config` ends. An empty text means that there is none.
+    fn check(config: &str, rows: &[(&str, &str)]) {
+        for (value, expected) in rows {
+            let warnings = crate::parse(&format!("{config} = {value}"), 0).unwrap().command_warnings();
+            assert_eq!(warnings.len(), usize::from(!expected.is_empty()), "{value}: {warnings:?}");
+            assert!(warnings.concat().contains(expected), "{value}: {warnings:?}");
         }
     }
 }
