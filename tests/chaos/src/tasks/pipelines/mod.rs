@@ -53,7 +53,7 @@ fn play(
     let mut lab = Lab::start(1, dir, program, TIMING, interrupt)?;
     let webhook = Receiver::bind(&lab, PEOPLE_ADDRESS, receiver::http)?;
     let mail = Receiver::bind(&lab, PEOPLE_ADDRESS, receiver::smtp)?;
-    let (maintenance, _worker) = Maintenance::start(&mut lab, prepare(dir, &webhook, &mail)?)?;
+    let (maintenance, mut worker) = Maintenance::start(&mut lab, prepare(dir, &webhook, &mail)?)?;
     let client = lab.client.clone();
 
     let (mut violations, resumed) = (Vec::new(), Mutex::default());
@@ -66,6 +66,7 @@ fn play(
         let join_operators = maintenance.spawn(scope, options.seed, [&stop_resuming, &stop_receiving]);
         let faults = inject(&mut lab, options, lateness, &mut violations)?;
         if violations.is_empty() {
+            maintenance.kill_worker(&mut worker, interrupt)?;
             maintenance.await_coverage(interrupt)?;
         }
         stop_resuming.set();

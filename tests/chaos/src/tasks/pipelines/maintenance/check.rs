@@ -50,7 +50,7 @@ pub(super) const JOBS: [Job; 3] = [
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// The events that a suite must contain, in the order of its summary.
-const CATEGORIES: [&str; 19] = [
+const CATEGORIES: [&str; 20] = [
     "runs",
     "cleanups",
     "cancels with a cleanup",
@@ -63,6 +63,7 @@ const CATEGORIES: [&str; 19] = [
     "restarts",
     "worker steps",
     "worker cleanups",
+    "killed workers",
     "steps on all nodes",
     "nodes in turn after a sleep",
     "workspace steps",
@@ -130,8 +131,9 @@ pub(super) fn check(history: &str, notices: &str) -> Report {
         let words: Vec<_> = line.splitn(6, ' ').collect();
         let job = JOBS.iter().find(|job| words.get(1) == Some(&job.name));
         let checked = match (job, &words[..]) {
-            (None, [.., "configured"]) => {
-                report.count("configuration changes", true);
+            (None, [.., event @ ("configured" | "killed")]) => {
+                report.count("configuration changes", *event == "configured");
+                report.count("killed workers", *event == "killed");
                 Ok(())
             }
             (Some(job), [id, _, "!", "end", state, note]) => {

@@ -9,6 +9,7 @@ mod operator;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::thread::Scope;
 use std::time::Duration;
 
@@ -35,9 +36,16 @@ pub(super) struct Maintenance {
     base: String,
 }
 
+/// The Python worker, which is killed when it is dropped.
+#[derive(Debug)]
+pub(super) struct Worker {
+    process: Daemon,
+    command: Command,
+}
+
 impl Maintenance {
-    /// Applies the first configuration, and starts a Python worker. Dropping the returned process kills it.
-    pub(super) fn start(lab: &mut Lab, base: String) -> Result<(Self, Daemon)> {
+    /// Applies the first configuration, and starts a Python worker.
+    pub(super) fn start(lab: &mut Lab, base: String) -> Result<(Self, Worker)> {
         let dir = lab.dir.join("maintenance");
         for name in ["resumed", "workspaces"] {
             fs::create_dir_all(dir.join(name))?;
@@ -69,9 +77,25 @@ impl Maintenance {
             .current_dir(root.join("tests/workers/apps"));
         command.env("PYTHONPATH", root.join("clients/python/src")).env("TASKD_URL", urls.join(","));
         command.env("SUITE_RECORDS", maintenance.dir.join("history"));
-        let mut worker = Daemon::new("worker", lab.dir.join("worker.log"));
-        worker.start(&mut command)?;
-        Ok((maintenance, worker))
+        let mut process = Daemon::new("worker", lab.dir.join("worker.log"));
+        process.start(&mut command)?;
+        Ok((maintenance, Worker { process, command }))
+    }
+
+    /// Kills the worker while it runs a step, and starts another. Call this after the other faults, because the step waits for the
+    /// worker's lease to expire.
+    pub(super) fn kill_worker(&self, worker: &mut Worker, interrupt: &Interrupt) -> Result<()> {
+        let is_of_worker = |line: &&str| ["silence ", " migrate "].iter().any(|step| line.contains(step));
+        let is_busy = || {
+            let history = self.history()?;
+            Ok(history.lines().rfind(is_of_worker).filter(|line| line.ends_with(" start")).map(drop))
+        };
+        if interrupt.until(GIVE_UP, is_busy)?.is_some() {
+            worker.process.kill()?;
+            self.record("- - ! killed")?;
+            worker.process.start(&mut worker.command)?;
+        }
+        Ok(())
     }
 
     /// Applies a version of the jobs. Returns false if the cluster has not acknowledged it.
