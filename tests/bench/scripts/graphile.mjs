@@ -1,28 +1,21 @@
-// graphile-worker: `graphile.mjs worker CONCURRENCY` or `graphile.mjs submit`.
+// graphile-worker: `graphile.mjs worker|submit [--concurrency N]`.
 
 import process from "node:process";
 
 import { makeWorkerUtils, run } from "graphile-worker";
 
-import { handle, serve, SERVER } from "./load.mjs";
+import { CONCURRENCY, handle, serve, SERVER } from "./load.mjs";
 
 const JOBS = "graphile_worker._private_jobs";
+/** The settings of its documented benchmark, which fetch and complete jobs in batches. */
+const BATCHING = { maxPoolSize: 25, localQueue: { size: 500 }, completeJobBatchDelay: 0, failJobBatchDelay: 0 };
 
 if (process.argv[2] === "worker") {
+  const tuning = CONCURRENCY ? { concurrentJobs: CONCURRENCY, ...BATCHING } : {};
   await run({
     noHandleSignals: true,
     taskList: { noop: (payload) => handle(/** @type {import("./load.mjs").Payload} */ (payload)) },
-    preset: {
-      worker: {
-        connectionString: SERVER,
-        concurrentJobs: Number(process.argv[3]),
-        // The settings of its documented benchmark, which fetch and complete jobs in batches.
-        maxPoolSize: 25,
-        localQueue: { size: 500 },
-        completeJobBatchDelay: 0,
-        failJobBatchDelay: 0,
-      },
-    },
+    preset: { worker: { connectionString: SERVER, ...tuning } },
   });
 } else {
   const utils = await makeWorkerUtils({ connectionString: SERVER });

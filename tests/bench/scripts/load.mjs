@@ -1,14 +1,17 @@
 // The load that `cargo xtask bench peers` applies to every system. A submitter reads requests from standard input, and answers each
 // with one line of JSON:
 //
-//   throughput COUNT          the time from the first submission until the last outcome is stored, in seconds
-//   latency COUNT PER_SECOND  the time from each task's submission to its start, in microseconds
-//   singles MILLISECONDS      the number of tasks that were submitted one after another in that time, as a warm-up
+//   throughput COUNT               the time from the first submission until the last outcome is stored, in seconds
+//   latency COUNT PER_SECOND SEED  the time from each task's scheduled arrival to its start, in microseconds
+//   singles MILLISECONDS           the number of tasks that were submitted one after another in that time, as a warm-up
 
+import { once } from "node:events";
 import { appendFileSync, readFileSync, writeFileSync } from "node:fs";
 import process from "node:process";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
+import { URL } from "node:url";
+import { Worker } from "node:worker_threads";
 
 const SUBMITTERS = 4;
 const BATCH_TASKS = 500;
@@ -20,11 +23,13 @@ const REQUESTS = { throughput, latency, singles };
 export const SERVER = process.env.PEERS_URL ?? "";
 /** The file in which the handlers record latencies, or the log from which they are computed. */
 export const STARTS = process.env.PEERS_STARTS ?? "";
+/** The value of `--concurrency`, which is the last option. Without it, a system has its default settings. */
+export const CONCURRENCY = process.argv.at(-2) === "--concurrency" ? Number(process.argv.at(-1)) : undefined;
 
 /**
  * @typedef {object} Payload
  * @property {number} id
- * @property {number} [sentUs] The time of the submission, only for a task whose latency is measured.
+ * @property {number} [sentUs] The scheduled time of the submission, only for a task whose latency is measured.
  */
 
 /**
@@ -103,21 +108,21 @@ async function singles(client, milliseconds) {
 }
 
 /**
- * Submits at a fixed rate without waiting for responses, so that a stall delays every task that is due during it.
+ * Submits at random times without waiting for responses. Latency counts from the scheduled time, so a stall of the server or of the
+ * client library delays every task that is due during it.
  * @param {Client} client
  * @param {number} count
  * @param {number} perSecond
+ * @param {number} seed
  * @returns {Promise<number[]>}
  */
-async function latency(client, count, perSecond) {
+async function latency(client, count, perSecond, seed) {
   if (!client.latencies) writeFileSync(STARTS, "");
-  const startUs = nowUs();
+  /** @type {Promise<unknown>[]} */
   const submissions = [];
-  for (let id = 0; id < count; id++) {
-    const waitMs = (startUs - nowUs()) / 1000 + (id * 1000) / perSecond;
-    if (waitMs > 0) await sleep(waitMs);
-    submissions.push(client.single({ id, sentUs: nowUs() }));
-  }
+  const arrivals = new Worker(new URL("arrivals.mjs", import.meta.url), { workerData: { count, perSecond, seed } });
+  arrivals.on("message", (sentUs) => submissions.push(client.single({ id: submissions.length, sentUs })));
+  await once(arrivals, "exit");
   await Promise.all(submissions);
   do await sleep(POLL_MS);
   while (!(await client.isDrained()));

@@ -5,7 +5,6 @@ use harness::stats;
 /// The bound on a ratio.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Bound {
-    None,
     Above(f64),
     AtLeast(f64),
     AtMost(f64),
@@ -28,7 +27,6 @@ impl Goal {
     fn row(&self) -> Vec<String> {
         let median = stats::median(&self.ratios).unwrap_or(f64::NAN);
         let goal = match self.bound {
-            Bound::None => String::new(),
             Bound::Above(bound) => verdict(&format!("Above {bound}"), median > bound),
             Bound::AtLeast(bound) => verdict(&format!("At least {bound}"), median >= bound),
             Bound::AtMost(bound) => verdict(&format!("At most {bound}"), median <= bound),
@@ -67,7 +65,6 @@ mod tests {
     #[test]
     fn a_goal_applies_to_the_median_of_the_ratios_of_the_rounds() {
         for (bound, expected) in [
-            (Bound::None, ""),
             (Bound::Above(0.5), "Above 0.5, **missed**"),
             (Bound::AtLeast(0.5), "At least 0.5, met"),
             (Bound::AtLeast(0.55), "At least 0.55, **missed**"),

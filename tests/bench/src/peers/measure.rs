@@ -1,16 +1,17 @@
-//! Runs the contenders in turns: first all rounds of throughput, and then all rounds of latency.
+//! Runs the contenders of one group in turns: first all rounds of throughput, and then all rounds of latency.
 
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use harness::cluster::{Choice, Kind};
 use harness::{Interrupt, process, stats};
 use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use tooling::local::Plan;
 use tooling::workspace::Workspace;
 
-use super::contender::{Contender, Store};
+use super::contender::{Contender, Group, Layout, Store};
 use super::nodes::Nodes;
 use super::report::Row;
 use super::server::Server;
@@ -19,15 +20,17 @@ use crate::companion::Companion;
 use crate::cpu::{self, Snapshot};
 use crate::owned::Owned;
 
-/// The rate at which tasks are submitted while latency is measured.
-const LATENCY_PER_S: u32 = 200;
 /// The time for which each contender works before the first round of each kind, so that Node.js has compiled its code.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// The warm-up on ZooKeeper. Its JVM compiles a method after about 15,000 calls, and occupies a core for milliseconds to do so.
 const JVM_WARM_UP: Duration = Duration::from_secs(7);
+/// The warm-up on an ensemble, whose three JVMs compile on the same cores.
+const ENSEMBLE_WARM_UP: Duration = Duration::from_secs(15);
 const QUICK_WARM_UP: Duration = Duration::from_millis(500);
 /// The factor by which `noop` runs more tasks than the others, so that its rounds take a similar time.
 const NOOP_FACTOR: u32 = 3;
+/// The factor by which the contenders with default settings run fewer tasks, for the same reason.
+const DEFAULTS_DIVISOR: u32 = 5;
 const WITHIN: Duration = Duration::from_secs(300);
 
 /// The size of the measurements.
@@ -35,6 +38,8 @@ const WITHIN: Duration = Duration::from_secs(300);
 pub(super) struct Load {
     pub(super) tasks: u32,
     pub(super) samples: u32,
+    /// The mean number of arrivals per second.
+    pub(super) rate: u32,
     pub(super) rounds: u32,
     pub(super) concurrency: u32,
     pub(super) is_quick: bool,
@@ -44,17 +49,26 @@ impl Load {
     fn warm_up(self, contender: Contender) -> Duration {
         match contender.store() {
             _ if self.is_quick => QUICK_WARM_UP,
-            Store::Taskd(Kind::ZooKeeper) => JVM_WARM_UP,
+            Store::Taskd(Layout::ZooKeeper) => JVM_WARM_UP,
+            Store::Taskd(Layout::Ensemble) => ENSEMBLE_WARM_UP,
             _ => WARM_UP,
         }
     }
 
-    pub(super) fn describe(self, nodes: u16) -> String {
-        let Self { tasks, samples, rounds, concurrency, .. } = self;
+    fn tasks_of(self, contender: Contender) -> u32 {
+        match contender {
+            Contender::Noop => self.tasks * NOOP_FACTOR,
+            _ if contender.has_defaults() => self.tasks / DEFAULTS_DIVISOR,
+            _ => self.tasks,
+        }
+    }
+
+    pub(super) fn describe(self) -> String {
+        let Self { tasks, samples, rate, rounds, concurrency, .. } = self;
+        let [noop, defaults] = [Contender::Noop, Contender::WorkerDefaults].map(|it| self.tasks_of(it));
         format!(
-            "{rounds} rounds of {tasks} tasks in batches ({} for noop) and {samples} single tasks at {LATENCY_PER_S} per \
-             second; concurrency {concurrency}; {nodes} taskd nodes",
-            tasks * NOOP_FACTOR
+            "{rounds} rounds of {tasks} tasks in batches ({noop} for noop, {defaults} at default settings) and of {samples} \
+             random arrivals at {rate} per second; concurrency {concurrency}, except at default settings"
         )
     }
 }
@@ -70,6 +84,13 @@ impl Backend {
         match self {
             Self::Taskd(nodes) => nodes.pids(),
             Self::Peer(server) => Ok(vec![server.process.pid()]),
+        }
+    }
+
+    fn wait_archived(&mut self, tasks: u32) -> Result<()> {
+        match self {
+            Self::Taskd(nodes) => nodes.wait_archived(tasks),
+            Self::Peer(_) => Ok(()),
         }
     }
 }
@@ -94,31 +115,64 @@ impl Entrant {
             .with_context(|| format!("unexpected response to {request}: {response}"))
     }
 
-    /// Returns the tasks per second, and the CPU time per task of the server, the worker and the submitter in microseconds.
-    fn throughput(&mut self, backend: &mut Backend, load: Load, interrupt: &Interrupt) -> Result<(f64, f64)> {
-        let tasks = load.tasks * if self.row.contender == Contender::Noop { NOOP_FACTOR } else { 1 };
+    /// Returns the response to a request for `tasks` tasks, and the CPU time per task of the server, the worker and the submitter
+    /// in microseconds. Returns when these are idle again, after the work that `finish` waits for.
+    fn turn<T: DeserializeOwned>(
+        &mut self,
+        request: &str,
+        tasks: u32,
+        backend: &mut Backend,
+        finish: impl FnOnce(&mut Backend) -> Result<()>,
+        interrupt: &Interrupt,
+    ) -> Result<(T, f64)> {
         let mut pids = backend.pids()?;
         pids.extend(self.worker.iter().map(Owned::pid).chain([self.submitter.pid()]));
         let before_s = Snapshot::take()?.trees_s(&pids);
-        let took_s: f64 = self.ask(&format!("throughput {tasks}"), interrupt)?;
-        if let Backend::Taskd(nodes) = backend {
-            nodes.wait_archived(tasks)?;
-        }
+        let response = self.ask(request, interrupt)?;
+        finish(backend)?;
         let used_s = cpu::when_idle(&pids, interrupt)? - before_s;
-        Ok((f64::from(tasks) / took_s, used_s * 1e6 / f64::from(tasks)))
+        Ok((response, used_s * 1e6 / f64::from(tasks)))
     }
 
-    /// Returns the median and the 99th percentile of the time from submission to start, in milliseconds.
-    fn latency(&mut self, samples: u32, interrupt: &Interrupt) -> Result<[f64; 2]> {
-        let mut start_us: Vec<f64> = self.ask(&format!("latency {samples} {LATENCY_PER_S}"), interrupt)?;
+    fn throughput(&mut self, backend: &mut Backend, load: Load, interrupt: &Interrupt) -> Result<()> {
+        let tasks = load.tasks_of(self.row.contender);
+        let request = format!("throughput {tasks}");
+        let (took_s, cpu_us): (f64, _) =
+            self.turn(&request, tasks, backend, |it| it.wait_archived(tasks), interrupt)?;
+        let per_s = f64::from(tasks) / took_s;
+        println!("  {}: {per_s:.0} tasks/s, {cpu_us:.0} µs of CPU time each", self.row.contender.name());
+        self.row.per_s.push(per_s);
+        self.row.cpu_us.push(cpu_us);
+        Ok(())
+    }
+
+    /// Measures the time from arrival to start. The round is the seed, so all contenders have the same arrivals.
+    fn latency(
+        &mut self,
+        backend: &mut Backend,
+        load: Load,
+        round: u32,
+        interrupt: &Interrupt,
+    ) -> Result<()> {
+        let Load { samples, rate, .. } = load;
+        let request = format!("latency {samples} {rate} {round}");
+        let (mut start_us, cpu_us): (Vec<f64>, _) =
+            self.turn(&request, samples, backend, |_| Ok(()), interrupt)?;
         let (name, count) = (self.row.contender.name(), start_us.len());
         ensure!(count == samples as usize, "{name}: {count} starts were recorded for {samples} tasks");
         start_us.sort_by(f64::total_cmp);
-        Ok([50, 99].map(|percent| stats::percentile(&start_us, percent).unwrap_or(f64::NAN) / 1e3))
+        let [p50, p99] =
+            [50, 99].map(|percent| stats::percentile(&start_us, percent).unwrap_or(f64::NAN) / 1e3);
+        let cores = cpu_us * f64::from(rate) / 1e6;
+        println!("  {name}: p50 {p50:.2} ms, p99 {p99:.2} ms, {cores:.2} cores");
+        self.row.p50_ms.push(p50);
+        self.row.p99_ms.push(p99);
+        self.row.cores.push(cores);
+        Ok(())
     }
 }
 
-/// All processes of a run. They are idle except in their contender's turn.
+/// All processes of a group. They are idle except in their contender's turn.
 #[derive(Debug)]
 pub(super) struct Bench<'a> {
     // First, so that the clients are dropped before their servers.
@@ -133,24 +187,28 @@ impl<'a> Bench<'a> {
         workspace: &Workspace,
         plan: &Plan,
         tools: &Tools,
+        group: Group,
         contenders: &[Contender],
         load: Load,
         interrupt: &'a Interrupt,
     ) -> Result<Self> {
         let mut bench = Self { entrants: Vec::new(), backends: Vec::new(), load, interrupt };
+        let dir = tools.run.join(format!("{group:?}"));
+        fs::create_dir(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         for &contender in contenders {
             let shared = bench.entrants.iter().find(|other| other.row.contender.store() == contender.store());
             let backend = shared.map_or(bench.backends.len(), |other| other.backend);
             if backend == bench.backends.len() {
-                bench.backends.push(start_backend(workspace, plan, tools, contender.store(), interrupt)?);
+                bench.backends.push(start_backend(workspace, plan, &dir, contender.store(), interrupt)?);
             }
-            bench.entrants.push(bench.start_entrant(tools, contender, backend)?);
+            bench.entrants.push(bench.start_entrant(tools, &dir, Row::new(group, contender), backend)?);
         }
         Ok(bench)
     }
 
-    fn start_entrant(&self, tools: &Tools, contender: Contender, backend: usize) -> Result<Entrant> {
-        let file = tools.run.join(format!("{contender:?}"));
+    fn start_entrant(&self, tools: &Tools, dir: &Path, row: Row, backend: usize) -> Result<Entrant> {
+        let contender = row.contender;
+        let file = dir.join(format!("{contender:?}"));
         let (url, log) = match &self.backends[backend] {
             Backend::Taskd(nodes) => {
                 (nodes.url(), nodes.probe_log().filter(|_| contender == Contender::Noop))
@@ -160,6 +218,9 @@ impl<'a> Bench<'a> {
         let node = |args: &[&str]| {
             let mut command = process::tied_to_us("node", Signal::SIGTERM, None);
             process::without_settings(&mut command).current_dir(&tools.scripts).args(args);
+            if !contender.has_defaults() {
+                command.args(["--concurrency", &self.load.concurrency.to_string()]);
+            }
             command.env("PEERS_URL", &url).env("PEERS_STARTS", log.unwrap_or(&file));
             // graphile-worker logs each job by default.
             command.env("NO_LOG_SUCCESS", "1").env("NODE_ENV", "production");
@@ -167,11 +228,9 @@ impl<'a> Bench<'a> {
         };
         let submitter = Companion::start(&mut node(contender.submitter()), WITHIN, self.interrupt)?;
         let worker = contender.worker().map(|args| {
-            let mut command = node(args);
-            command.arg(self.load.concurrency.to_string());
-            Owned::start(contender.name(), command, &file.with_extension("log"), Signal::SIGTERM)
+            Owned::start(contender.name(), node(args), &file.with_extension("log"), Signal::SIGTERM)
         });
-        Ok(Entrant { submitter, worker: worker.transpose()?, backend, row: Row::new(contender) })
+        Ok(Entrant { submitter, worker: worker.transpose()?, backend, row })
     }
 
     /// Measures all contenders, stops them, and returns their figures.
@@ -197,14 +256,12 @@ impl<'a> Bench<'a> {
         println!("warming up");
         for entrant in &mut self.entrants {
             let (begun, time) = (Instant::now(), self.load.warm_up(entrant.row.contender));
-            let (batch, mut tasks) = (self.load.tasks / 2, 0);
+            let (batch, mut tasks) = (self.load.tasks_of(entrant.row.contender) / 2, 0);
             while begun.elapsed() < time {
                 entrant.ask::<f64>(&format!("throughput {batch}"), self.interrupt)?;
                 tasks += batch;
             }
-            if let Backend::Taskd(nodes) = &mut self.backends[entrant.backend] {
-                nodes.wait_archived(tasks)?;
-            }
+            self.backends[entrant.backend].wait_archived(tasks)?;
         }
         Ok(())
     }
@@ -212,52 +269,54 @@ impl<'a> Bench<'a> {
     fn throughput(&mut self) -> Result<()> {
         for round in 1..=self.load.rounds {
             println!("throughput, round {round} of {}", self.load.rounds);
-            for entrant in &mut self.entrants {
-                let backend = &mut self.backends[entrant.backend];
-                let (per_s, cpu_us) = entrant.throughput(backend, self.load, self.interrupt)?;
-                println!(
-                    "  {}: {per_s:.0} tasks/s, {cpu_us:.0} µs of CPU time each",
-                    entrant.row.contender.name()
-                );
-                entrant.row.per_s.push(per_s);
-                entrant.row.cpu_us.push(cpu_us);
+            for entrant in turns(&mut self.entrants, round) {
+                entrant.throughput(&mut self.backends[entrant.backend], self.load, self.interrupt)?;
             }
         }
         Ok(())
     }
 
     fn latency(&mut self) -> Result<()> {
-        for entrant in &mut self.entrants {
+        let is_member = |entrant: &&mut Entrant| entrant.row.contender.group() == entrant.row.group;
+        for entrant in self.entrants.iter_mut().filter(is_member) {
             let time = self.load.warm_up(entrant.row.contender);
             entrant.ask::<u32>(&format!("singles {}", time.as_millis()), self.interrupt)?;
         }
         for round in 1..=self.load.rounds {
             println!("latency, round {round} of {}", self.load.rounds);
-            for entrant in &mut self.entrants {
-                let [p50, p99] = entrant.latency(self.load.samples, self.interrupt)?;
-                println!("  {}: p50 {p50:.2} ms, p99 {p99:.2} ms", entrant.row.contender.name());
-                entrant.row.p50_ms.push(p50);
-                entrant.row.p99_ms.push(p99);
+            for entrant in turns(&mut self.entrants, round).into_iter().filter(is_member) {
+                entrant.latency(&mut self.backends[entrant.backend], self.load, round, self.interrupt)?;
             }
         }
         Ok(())
     }
 }
 
+/// Returns the order of a round. Even rounds are reversed, so that work that a system defers does not always affect the same one.
+fn turns(entrants: &mut [Entrant], round: u32) -> Vec<&mut Entrant> {
+    let mut order = Vec::from_iter(entrants);
+    if round.is_multiple_of(2) {
+        order.reverse();
+    }
+    order
+}
+
 fn start_backend(
     workspace: &Workspace,
     plan: &Plan,
-    tools: &Tools,
+    dir: &Path,
     store: Store,
     interrupt: &Interrupt,
 ) -> Result<Backend> {
     Ok(match store {
-        Store::Taskd(kind) => {
-            let base_port = plan.base_port.saturating_add(if kind == Kind::Keeper { plan.nodes } else { 0 });
-            let plan = Plan { coordination: Choice::Own(kind), base_port, ..plan.clone() };
-            Backend::Taskd(Box::new(Nodes::start(workspace, &plan, interrupt)?))
+        Store::Taskd(layout) => {
+            // The cluster on a keeper runs at the same time as the one on ZooKeeper.
+            let base_port =
+                plan.base_port.saturating_add(if layout == Layout::Keeper { plan.nodes } else { 0 });
+            let plan = Plan { base_port, ..plan.clone() };
+            Backend::Taskd(Box::new(Nodes::start(workspace, &plan, layout, interrupt)?))
         }
-        Store::Redis { is_durable } => Backend::Peer(Server::redis(&tools.run, is_durable, interrupt)?),
-        Store::Postgres => Backend::Peer(Server::postgres(&tools.run, interrupt)?),
+        Store::Redis { is_durable } => Backend::Peer(Server::redis(dir, is_durable, interrupt)?),
+        Store::Postgres => Backend::Peer(Server::postgres(dir, interrupt)?),
     })
 }

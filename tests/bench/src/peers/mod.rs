@@ -1,12 +1,12 @@
 //! `cargo xtask bench peers`: taskd, BullMQ and graphile-worker under the same load.
 //!
 //! ```text
-//! this process ── requests ──► submitter ──► server ◄──► worker         one of each per contender, for the whole run
+//! this process ── requests ──► submitter ──► server ◄──► worker         one of each per contender, while its group is measured
 //! ```
 //!
-//! - [`contender`] lists the contenders and their scripts, and [`tools`] installs them.
+//! - [`contender`] lists the contenders, their groups and their scripts, and [`tools`] installs them.
 //! - [`server`] starts Redis and PostgreSQL, and [`nodes`] starts taskd.
-//! - [`measure`] lets the contenders take turns, and [`report`] compares them.
+//! - [`measure`] lets the contenders of a group take turns, and [`report`] compares them.
 //!
 //! The load is in `scripts/load.mjs`. This process only coordinates, so its build profile does not affect the figures.
 //!
@@ -22,12 +22,12 @@ mod tools;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use clap::{Args, ValueEnum as _};
+use clap::Args;
 use harness::Interrupt;
 use tooling::local::{ClusterArgs, Plan};
 use tooling::workspace::{Profile, Workspace};
 
-use self::contender::Contender;
+use self::contender::{Contender, Group};
 use self::measure::{Bench, Load};
 use self::tools::Tools;
 
@@ -35,16 +35,20 @@ use self::tools::Tools;
 pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Number of tasks in each measurement of throughput; three times as many for `noop` [default: 20000; with --quick 2000]
+    /// Number of tasks in each measurement of throughput; three times as many for `noop`, and a fifth at default settings
+    /// [default: 20000; with --quick 2000]
     #[arg(long, value_parser = clap::value_parser!(u32).range(100..=300_000))]
     tasks: Option<u32>,
-    /// Number of tasks in each measurement of latency [default: 1000; with --quick 200]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(100..=10_000))]
+    /// Number of arrivals in each round of latency [default: 4000; with --quick 200]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(100..=20_000))]
     samples: Option<u32>,
+    /// Mean number of arrivals per second while latency is measured
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(100..=10_000))]
+    rate: u32,
     /// Number of rounds [default: 5; with --quick 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: Option<u32>,
-    /// Number of concurrent tasks in each worker, and of slots on each node
+    /// Number of concurrent tasks in each worker, and of slots on each node, except at default settings
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
     concurrency: u32,
     /// Run one short round after a short warm-up, to check that everything works
@@ -63,7 +67,8 @@ impl Options {
         let or = |given: Option<u32>, full, quick| given.unwrap_or(if self.quick { quick } else { full });
         Load {
             tasks: or(self.tasks, 20_000, 2_000),
-            samples: or(self.samples, 1_000, 200),
+            samples: or(self.samples, 4_000, 200),
+            rate: self.rate,
             rounds: or(self.rounds, 5, 1),
             concurrency: self.concurrency,
             is_quick: self.quick,
@@ -77,17 +82,25 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<()> {
         "this benchmark starts its own ZooKeeper and keeper: omit --zookeeper, and select them with --only"
     );
     let interrupt = Interrupt::install()?;
-    let all = Contender::value_variants().iter().copied();
-    let contenders = Vec::from_iter(all.filter(|it| options.only.is_empty() || options.only.contains(it)));
-    let tools = Tools::install(workspace, &contenders, &interrupt)?;
+    let groups = Group::ALL.map(|group| (group, group.contenders(&options.only)));
+    let all = Vec::from_iter(groups.iter().flat_map(|(_, contenders)| contenders).copied());
+    let tools = Tools::install(workspace, &all, &interrupt)?;
     let plan = Plan {
         slots: options.concurrency,
         program: options.taskd.clone(),
         ..options.cluster.plan(Profile::Release)
     };
     let (machine, load) = (report::machine(&tools)?, options.load());
-    let rows = Bench::start(workspace, &plan, &tools, &contenders, load, &interrupt)?.run()?;
-    println!("\n{machine}\n{}\n\n{}", load.describe(plan.nodes), report::render(&rows));
+    let mut rows = Vec::new();
+    for (group, contenders) in groups.iter().filter(|(_, contenders)| !contenders.is_empty()) {
+        println!("{}", group.title(plan.nodes));
+        rows.extend(Bench::start(workspace, &plan, &tools, *group, contenders, load, &interrupt)?.run()?);
+    }
+    println!(
+        "\n{machine}\n{}\n\n{}",
+        load.describe(),
+        report::render(&rows, plan.nodes, &tools.concurrency_default)
+    );
     // After a failure, the logs stay until the next run.
     tools.remove_run()
 }

@@ -1,14 +1,17 @@
-//! A taskd cluster with an archive, whose first node is the leader.
+//! The taskd nodes of a contender. The first node is the leader.
 
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use harness::Interrupt;
-use harness::cluster::{Cluster, NodeConfig, STOP_WITHIN};
+use harness::cluster::{Choice, Cluster, Host, Kind, Node, NodeConfig, STOP_WITHIN, Service, Settings};
+use harness::{Interrupt, free_ports};
+use tooling::install;
 use tooling::local::Plan;
 use tooling::workspace::Workspace;
 
+use super::contender::Layout;
 use crate::cluster::requests::{has_archived, status};
 use crate::cpu;
 
@@ -20,26 +23,53 @@ const FLUSH_INTERVAL: &str = "500ms";
 #[derive(Debug)]
 pub(super) struct Nodes {
     cluster: Cluster,
+    layout: Layout,
     /// The number of tasks that have finished.
     finished: u64,
 }
 
 impl Nodes {
-    /// Starts the cluster for measurements of throughput.
-    pub(super) fn start(workspace: &Workspace, plan: &Plan, interrupt: &Interrupt) -> Result<Self> {
-        let cluster = plan.prepare(workspace, interrupt)?;
-        let archive = cluster.dir().join("archive");
+    /// Starts the nodes for measurements of throughput.
+    pub(super) fn start(
+        workspace: &Workspace,
+        plan: &Plan,
+        layout: Layout,
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
+        let coordination = match layout {
+            Layout::Keeper => Choice::Own(Kind::Keeper),
+            Layout::ZooKeeper => Choice::Own(Kind::ZooKeeper),
+            // These layouts provide their service below.
+            Layout::Embedded | Layout::Defaults | Layout::Ensemble => Choice::Hosts(String::new()),
+        };
+        let nodes = if layout.is_single() { 1 } else { plan.nodes };
+        let mut cluster = Plan { nodes, coordination, ..plan.clone() }.prepare(workspace, interrupt)?;
+        match layout {
+            Layout::Defaults => use_defaults(&mut cluster.nodes[0]),
+            Layout::Ensemble => cluster.service = start_ensemble(cluster.dir(), interrupt)?,
+            Layout::Embedded | Layout::Keeper | Layout::ZooKeeper => {}
+        }
+        let (hosts, archive) = (cluster.service.hosts().to_owned(), cluster.dir().join("archive"));
         std::fs::create_dir(&archive).with_context(|| format!("failed to create {}", archive.display()))?;
-        let mut nodes = Self { cluster, finished: 0 };
+        let mut nodes = Self { cluster, layout, finished: 0 };
         nodes.start_with(|config| {
-            config.set_quoted("archive.url", &archive);
-            config.set_quoted("archive.flush_interval", FLUSH_INTERVAL);
+            if layout.is_single() {
+                config.embed();
+                config.set_quoted("archive.url", "");
+            } else {
+                config.set_quoted("coordination.hosts", &hosts);
+                config.set_quoted("archive.url", &archive);
+                config.set_quoted("archive.flush_interval", FLUSH_INTERVAL);
+            }
         })?;
         Ok(nodes)
     }
 
-    /// Restarts the nodes with the default flush interval. The last node, the probe, also logs each attempt that finishes on it.
+    /// Restarts a cluster with the default flush interval. The last node, the probe, also logs each attempt that finishes on it.
     pub(super) fn restart_for_latency(&mut self) -> Result<()> {
+        if self.layout.is_single() {
+            return Ok(());
+        }
         self.cluster.stop_nodes(STOP_WITHIN)?;
         self.cluster.nodes.last_mut().context("the cluster has no nodes")?.configure(|config| {
             config.set("node.labels", r#"{ probe = "yes" }"#);
@@ -69,8 +99,12 @@ impl Nodes {
         cpu::servers(&self.cluster)
     }
 
-    /// Waits until `tasks` more tasks are archived, and indexed on every node. This also proves that all of them have finished.
+    /// Waits until `tasks` more tasks are archived, and indexed on every node of a cluster. A single node has no archive, or
+    /// one that is flushed too rarely to wait for.
     pub(super) fn wait_archived(&mut self, tasks: u32) -> Result<()> {
+        if self.layout.is_single() {
+            return Ok(());
+        }
         self.finished += u64::from(tasks);
         let interrupt = &self.cluster.interrupt;
         for node in &self.cluster.nodes {
@@ -89,4 +123,27 @@ impl Nodes {
     pub(super) fn stop(mut self) -> Result<()> {
         self.cluster.stop().map(drop)
     }
+}
+
+/// Replaces the node's configuration file with `taskd serve --embedded`, on the node's own ports and directory. Like the
+/// peers' servers, the node does not authenticate its clients.
+fn use_defaults(node: &mut Node) {
+    let [listen, http, dir] =
+        [node.address.clone(), node.http().to_owned(), node.data_dir.display().to_string()];
+    node.typed(&["serve", "--embedded", "--open", "--listen", &listen, "--http", &http, "--data-dir", &dir]);
+    node.environment.insert("TASKD_COORDINATION__EMBEDDED_LISTEN".to_owned(), "127.0.0.1:0".to_owned());
+    node.environment.insert("TASKD_VIP__BACKEND".to_owned(), "dry-run".to_owned());
+}
+
+/// Starts three ZooKeeper servers with the settings of the single one.
+fn start_ensemble(dir: &Path, interrupt: &Interrupt) -> Result<Service> {
+    install::zookeeper()?;
+    // Each server uses three consecutive ports.
+    let first = free_ports(Ipv4Addr::LOCALHOST, 9)?;
+    let places =
+        [0, 3, 6].map(|offset| (Host::Loopback, SocketAddrV4::new(Ipv4Addr::LOCALHOST, first + offset)));
+    let settings = Settings { heap_mib: 512, is_optimized: true, ..Settings::DEFAULT };
+    let mut service = Service::zookeeper(dir, &places, Host::Loopback, settings)?;
+    service.start(interrupt)?;
+    Ok(service)
 }

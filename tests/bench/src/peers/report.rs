@@ -1,4 +1,4 @@
-//! The figures of the contenders, and taskd's goals.
+//! The figures of the contenders, their ratios, and taskd's goals.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -8,30 +8,79 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use harness::stats;
 
-use super::contender::{Contender, Store};
+use super::contender::{Contender, Group, Store};
 use super::tools::Tools;
 use crate::table::{self, Bound, Goal};
 
 /// The number of writes from which the disk's latency is determined.
 const PROBES: usize = 200;
 
-/// The figures of one contender, with a value for each round.
+/// The figures of one contender in one group, with a value for each round.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
+    pub(super) group: Group,
     pub(super) contender: Contender,
     pub(super) per_s: Vec<f64>,
     pub(super) cpu_us: Vec<f64>,
     pub(super) p50_ms: Vec<f64>,
     pub(super) p99_ms: Vec<f64>,
+    /// The number of cores in use while latency is measured.
+    pub(super) cores: Vec<f64>,
 }
 
 impl Row {
-    pub(super) fn new(contender: Contender) -> Self {
-        Self { contender, per_s: Vec::new(), cpu_us: Vec::new(), p50_ms: Vec::new(), p99_ms: Vec::new() }
+    pub(super) fn new(group: Group, contender: Contender) -> Self {
+        let [per_s, cpu_us, p50_ms, p99_ms, cores] = Default::default();
+        Self { group, contender, per_s, cpu_us, p50_ms, p99_ms, cores }
+    }
+
+    fn is_peer(&self) -> bool {
+        !matches!(self.contender.store(), Store::Taskd(_))
     }
 }
 
-pub(super) fn render(rows: &[Row]) -> String {
+#[derive(Clone, Copy, Debug)]
+enum Figure {
+    Rate,
+    P99,
+}
+
+impl Figure {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Rate => "Tasks/s",
+            Self::P99 => "p99",
+        }
+    }
+
+    fn of(self, row: &Row) -> &[f64] {
+        match self {
+            Self::Rate => &row.per_s,
+            Self::P99 => &row.p99_ms,
+        }
+    }
+
+    /// Converts values or ratios to a score, of which more is better.
+    fn score(self, values: &[f64]) -> f64 {
+        let median = stats::median(values).unwrap_or(f64::NAN);
+        match self {
+            Self::Rate => median,
+            Self::P99 => median.recip(),
+        }
+    }
+}
+
+pub(super) fn render(rows: &[Row], nodes: u16, concurrency_default: &str) -> String {
+    let mut sections = Vec::new();
+    for rows in rows.chunk_by(|a, b| a.group == b.group) {
+        sections.push(format!("{}:\n\n{}", rows[0].group.title(nodes), figures(rows)));
+        sections.extend((rows[0].group == Group::Defaults).then(|| defaults(concurrency_default)));
+    }
+    sections.extend([comparisons(rows), table::goals(&goals(rows))]);
+    sections.join("\n")
+}
+
+fn figures(rows: &[Row]) -> String {
     let head = [
         "System",
         "Durability",
@@ -39,6 +88,7 @@ pub(super) fn render(rows: &[Row]) -> String {
         "CPU time per task (µs)",
         "Submit to start, p50 (ms)",
         "p99 (ms)",
+        "Cores in use during arrivals",
     ];
     let cells = rows.iter().map(|row| {
         vec![
@@ -48,35 +98,66 @@ pub(super) fn render(rows: &[Row]) -> String {
             table::spread(&row.cpu_us, 0),
             table::spread(&row.p50_ms, 2),
             table::spread(&row.p99_ms, 2),
+            table::spread(&row.cores, 2),
         ]
     });
-    format!("{}\n{}", table::markdown(&head, cells), table::goals(&goals(rows)))
+    table::markdown(&head, cells)
 }
 
-/// Returns the comparisons for which both contenders were measured.
+/// Describes the default settings. Those of the peers belong to the versions in `package.json`.
+fn defaults(concurrency: &str) -> String {
+    format!(
+        "- taskd: concurrency {concurrency}; `taskd serve --embedded --open`, which syncs every commit and archives every \
+         finished task. No system authenticates its clients.\n\
+         - BullMQ: concurrency 1; retains every finished job. Redis has no append-only file, so a crash loses the jobs since the \
+         last snapshot.\n\
+         - graphile-worker: concurrency 1, 10 connections, no batching; retains no finished job. PostgreSQL syncs every commit. \
+         Only the log line for each job is turned off.\n"
+    )
+}
+
+/// Compares every configuration of taskd with the best peers.
+fn comparisons(rows: &[Row]) -> String {
+    let head = ["taskd", "Tasks/s ÷ the best peer", "p99 ÷ the best peer with fsync", "p99 ÷ the best peer"];
+    let cells = rows.iter().filter(|row| !row.is_peer()).map(|ours| {
+        let peers = || {
+            let has_defaults = ours.contender.has_defaults();
+            rows.iter().filter(move |row| row.is_peer() && row.contender.has_defaults() == has_defaults)
+        };
+        vec![
+            ours.contender.name().to_owned(),
+            compare(Figure::Rate, ours, peers().filter(|row| row.group == ours.group)),
+            compare(Figure::P99, ours, peers().filter(|row| row.contender.store().is_durable())),
+            compare(Figure::P99, ours, peers()),
+        ]
+    });
+    table::markdown(&head, cells)
+}
+
+/// Formats the ratio to the best of these peers, or `-` if none has the figure.
+fn compare<'a>(figure: Figure, ours: &Row, peers: impl Iterator<Item = &'a Row>) -> String {
+    let score = |row: &Row| figure.score(figure.of(row));
+    let best = peers.filter(|row| !figure.of(row).is_empty()).max_by(|a, b| score(a).total_cmp(&score(b)));
+    let Some(best) = best else { return "-".to_owned() };
+    let ratios = table::ratios(figure.of(ours), figure.of(best));
+    let outcome = if figure.score(&ratios) > 1.0 { "ahead of" } else { "**behind**" };
+    format!("{}, {outcome} {}", table::spread(&ratios, 2), best.contender.name())
+}
+
+/// Returns the goals for which both contenders took turns.
 fn goals(rows: &[Row]) -> Vec<Goal> {
-    let find = |contender| rows.iter().find(|row| row.contender == contender);
-    let rate = |row: &Row| stats::median(&row.per_s).unwrap_or_default();
-    let peers = rows.iter().filter(|row| !matches!(row.contender.store(), Store::Taskd(_)));
-    let fastest = peers.max_by(|a, b| rate(a).total_cmp(&rate(b)));
-    let throughput = [
-        (Contender::WorkerZookeeper, fastest, Bound::AtLeast(2.0)),
-        (Contender::WorkerKeeper, fastest, Bound::AtLeast(2.0)),
-        (Contender::Noop, find(Contender::Graphile), Bound::AtLeast(4.0)),
+    let goals = [
+        (Figure::Rate, Contender::WorkerEmbedded, Contender::Graphile, Bound::AtLeast(1.5)),
+        (Figure::Rate, Contender::WorkerZookeeper, Contender::Graphile, Bound::AtLeast(1.0)),
+        (Figure::P99, Contender::WorkerEmbedded, Contender::BullmqFsync, Bound::AtMost(1.0)),
     ];
-    let latency = [
-        (Contender::WorkerZookeeper, find(Contender::BullmqFsync), Bound::None),
-        (Contender::Noop, find(Contender::BullmqFsync), Bound::None),
-        (Contender::Noop, find(Contender::BullmqMemory), Bound::AtMost(1.0)),
-    ];
-    let compare = |what: &str, figure: fn(&Row) -> &[f64], (ours, theirs, bound): (_, Option<&Row>, _)| {
-        let (ours, theirs) = (find(ours)?, theirs?);
-        let what = format!("{what}: {} ÷ {}", ours.contender.name(), theirs.contender.name());
-        Some(Goal::new(what, figure(ours), figure(theirs), bound))
-    };
-    let throughput = throughput.map(|pair| compare("Tasks/s", |row| &row.per_s, pair));
-    let latency = latency.map(|pair| compare("p99", |row| &row.p99_ms, pair));
-    throughput.into_iter().chain(latency).flatten().collect()
+    let measured = goals.into_iter().filter_map(|(figure, ours, theirs, bound)| {
+        let find =
+            |contender| rows.iter().find(|row| row.contender == contender && row.group == ours.group());
+        let what = format!("{}: {} ÷ {}", figure.name(), ours.name(), theirs.name());
+        Some(Goal::new(what, figure.of(find(ours)?), figure.of(find(theirs)?), bound))
+    });
+    measured.collect()
 }
 
 /// Describes the machine and the versions of the peers.
@@ -106,26 +187,47 @@ fn sync_ms(path: &Path) -> std::io::Result<f64> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_worker_is_compared_with_the_fastest_peer_and_noop_with_fixed_ones() {
-        let row = |contender, per_s, p99_ms| Row {
+    fn rows() -> Vec<Row> {
+        let row = |contender: Contender, per_s, p99_ms| Row {
             per_s: vec![per_s],
             p99_ms: vec![p99_ms],
-            ..Row::new(contender)
+            ..Row::new(contender.group(), contender)
         };
-        let rows = [
-            row(Contender::WorkerKeeper, 18_000.0, 5.0),
-            row(Contender::BullmqMemory, 10_000.0, 4.0),
-            row(Contender::Graphile, 8_000.0, 9.0),
-            row(Contender::Noop, 36_000.0, 3.0),
-        ];
-        let text = table::goals(&goals(&rows));
+        vec![
+            row(Contender::WorkerEmbedded, 16_000.0, 6.0),
+            row(Contender::BullmqMemory, 5_000.0, 2.0),
+            row(Contender::BullmqFsync, 4_000.0, 8.0),
+            row(Contender::Graphile, 10_000.0, 12.0),
+            row(Contender::WorkerDefaults, 2_000.0, 5.0),
+            row(Contender::BullmqDefaults, 4_000.0, 1.0),
+            row(Contender::WorkerZookeeper, 7_200.0, 16.0),
+            Row { per_s: vec![8_000.0], ..Row::new(Group::Cluster, Contender::Graphile) },
+        ]
+    }
+
+    fn assert_rows_end_with(table: &str, endings: &[&str]) {
+        assert_eq!(table.lines().count(), 2 + endings.len(), "{table}");
+        assert!(table.lines().skip(2).zip(endings).all(|(line, ending)| line.ends_with(ending)), "{table}");
+    }
+
+    #[test]
+    fn a_goal_uses_the_peer_of_the_same_group() {
         let endings = [
-            "keeper ÷ BullMQ in memory | 1.80 | At least 2, **missed** |",
-            "(no worker) ÷ graphile-worker | 4.50 | At least 4, met |",
-            "(no worker) ÷ BullMQ in memory | 0.75 | At most 1, met |",
+            "one node ÷ graphile-worker | 1.60 | At least 1.5, met |",
+            "ZooKeeper ÷ graphile-worker | 0.90 | At least 1, **missed** |",
+            "one node ÷ BullMQ with fsync | 0.75 | At most 1, met |",
         ];
-        assert_eq!(text.lines().count(), 2 + endings.len(), "{text}");
-        assert!(text.lines().skip(2).zip(endings).all(|(line, ending)| line.ends_with(ending)), "{text}");
+        assert_rows_end_with(&table::goals(&goals(&rows())), &endings);
+        assert!(goals(&rows()[..2]).is_empty());
+    }
+
+    #[test]
+    fn wins_and_losses_name_the_best_peer_with_comparable_settings() {
+        let endings = [
+            "| 1.60, ahead of graphile-worker | 0.75, ahead of BullMQ with fsync | 3.00, **behind** BullMQ in memory |",
+            "| 0.50, **behind** BullMQ with defaults | - | 5.00, **behind** BullMQ with defaults |",
+            "| 0.90, **behind** graphile-worker | 2.00, **behind** BullMQ with fsync | 8.00, **behind** BullMQ in memory |",
+        ];
+        assert_rows_end_with(&comparisons(&rows()), &endings);
     }
 }

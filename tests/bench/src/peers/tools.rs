@@ -12,7 +12,7 @@ use tooling::install::{npm_packages, npm_project};
 use tooling::shell;
 use tooling::workspace::{self, Workspace};
 
-use super::contender::{Contender, Store};
+use super::contender::{Contender, Store, WORKER};
 use super::server::postgres_programs;
 use crate::install::{self, found};
 
@@ -27,6 +27,8 @@ pub(super) struct Tools {
     pub(super) run: PathBuf,
     /// The names and versions of the programs.
     pub(super) versions: Vec<String>,
+    /// The default concurrency of taskd's worker.
+    pub(super) concurrency_default: String,
 }
 
 impl Tools {
@@ -55,7 +57,7 @@ impl Tools {
                 version(&programs.join("postgres"))?,
             ]);
         }
-        Ok(Self { scripts, run, versions })
+        Ok(Self { concurrency_default: concurrency_default(&scripts)?, scripts, run, versions })
     }
 
     pub(super) fn remove_run(self) -> Result<()> {
@@ -78,6 +80,13 @@ fn scripts(workspace: &Workspace) -> Result<PathBuf> {
         }
     }
     Ok(scripts)
+}
+
+fn concurrency_default(scripts: &Path) -> Result<String> {
+    let help = process::run(Command::new("node").args([WORKER, "--help"]).current_dir(scripts), "")?;
+    let line = help.lines().find(|line| line.trim_start().starts_with("--concurrency"));
+    let value = line.and_then(|line| line.split_once("[default: ")?.1.strip_suffix(']'));
+    value.map(str::to_owned).context("the worker's help has no default for --concurrency")
 }
 
 fn version(program: &Path) -> Result<String> {
