@@ -16,7 +16,7 @@ use clap::{Args, Parser};
 use tooling::local::ClusterArgs;
 use tooling::workspace::{Profile, Workspace};
 
-use crate::cluster::{failover, growth, history, idle, jobs, payloads, recovery, scale, tasks};
+use crate::cluster::{capacity, failover, growth, history, idle, jobs, payloads, recovery, scale, tasks};
 
 mod cluster;
 mod commands;
@@ -96,6 +96,8 @@ enum What {
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
         rounds: u32,
     },
+    /// The leader's memory and the log's size for each waiting worker task, and the number of tasks that fit
+    Capacity(capacity::Options),
     /// Requests that a leader change costs the coordination service, with more and more nodes (of one process)
     Scale {
         /// Numbers of nodes, one measurement each
@@ -154,6 +156,7 @@ fn run(what: &What) -> Result<()> {
         What::Jobs { cluster, rounds, taskd } => jobs::run(workspace, cluster, *rounds, taskd.clone()),
         What::History(options) => history::run(workspace, options),
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
+        What::Capacity(options) => capacity::run(workspace, options),
         What::Scale { sizes } => scale::run(workspace, sizes),
         What::Payloads(options) => payloads::run(workspace, options),
         What::Peers(options) => peers::run(workspace, options),
@@ -183,6 +186,7 @@ mod tests {
             "bench workflows --rounds 1 --only DBOS",
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",
+            "bench capacity --tasks 1000 --rounds 1 --taskd taskd --baseline taskd-0.3.0",
             "bench scale --sizes 3,5",
             "bench commands --rounds 2 --only true,bulk --peers xargs --taskd taskd",
             "bench growth --rounds 2",

@@ -2,6 +2,7 @@
 //!
 //! Load comes from the command line, or from `examples/driver`, a separate process that uses the taskd library.
 
+pub(crate) mod capacity;
 pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod history;

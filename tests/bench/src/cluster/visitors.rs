@@ -33,7 +33,7 @@ impl Page {
     pub(super) fn open(workspace: &Workspace, node: &str) -> Result<Self> {
         if let Err(error) = install::browser() {
             println!("its requests stand for the page, as there is no browser: {error}");
-            let events = request(node, "/v1/events")?;
+            let events = request(node, "/v1/events", None)?;
             events.set_nonblocking(true)?;
             return Ok(Self::Requests { node: node.to_owned(), events, due: Instant::now() });
         }
@@ -101,19 +101,29 @@ fn watch(tests: &Path, node: &str) -> Result<Child> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("failed to start Node.js")
 }
 
-fn request(node: &str, path: &str) -> Result<TcpStream> {
+/// Sends a POST request if there is a JSON body, and otherwise a GET request.
+fn request(node: &str, path: &str, body: Option<&str>) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(node).with_context(|| format!("failed to reach {node}"))?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n\r\n")?;
+    stream.set_write_timeout(Some(ANSWER_WITHIN))?;
+    let (method, rest) = body.map_or(("GET", "\r\n".to_owned()), |body| {
+        ("POST", format!("Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+    });
+    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n{rest}")?;
     Ok(stream)
 }
 
-/// Returns the body of a successful response.
+/// Returns the body of the successful response to a GET request.
 pub(super) fn get(node: &str, path: &str) -> Result<Vec<u8>> {
+    call(node, path, None)
+}
+
+/// Returns the body of the successful response to a [`request`].
+pub(super) fn call(node: &str, path: &str, body: Option<&str>) -> Result<Vec<u8>> {
     let mut answer = Vec::new();
-    request(node, path)?.read_to_end(&mut answer).with_context(|| format!("no answer to {path}"))?;
+    request(node, path, body)?.read_to_end(&mut answer).with_context(|| format!("no answer to {path}"))?;
     let line = String::from_utf8_lossy(answer.split(|byte| *byte == b'\r').next().unwrap_or_default());
-    ensure!(line.contains(" 200 "), "{node} answered {line:?} to {path}");
+    ensure!(line.starts_with("HTTP/1.1 2"), "{node} answered {line:?} to {path}");
     let head =
         answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("the response has no body")?;
     Ok(answer.split_off(head + 4))
