@@ -52,12 +52,12 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--concurrency", type=count, default=32, help="concurrent tasks in each worker process"
     )
-    parser.add_argument("--tasks", type=count, default=800, help="tasks to submit one by one")
+    parser.add_argument("--tasks", type=count, default=2000, help="tasks to submit one by one")
     parser.add_argument(
         "--backlog", type=count, default=12000, help="tasks in taskd's backlog; the slower peers have fewer"
     )
     parser.add_argument("--pool-backlog", type=count, default=4000, help="tasks in each backlog of `pools`")
-    parser.add_argument("--samples", type=count, default=200, help="measurements of the latency")
+    parser.add_argument("--samples", type=count, default=1000, help="measurements of the latency")
     parser.add_argument("--only", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="systems to run")
     parser.add_argument("--taskd", type=Path, help="binary to measure instead of TASKD_BIN or a new build")
     # A temporary directory may be in memory, where fsync is free.
@@ -74,7 +74,8 @@ def start_server(
     stack: contextlib.ExitStack, setup: Setup, directory: Path, options: argparse.Namespace
 ) -> int:
     if setup.system == "taskd":
-        node = single_node(options.taskd, directory, {})
+        # Like the peers, the node retains every result, so that the client can count them.
+        node = single_node(options.taskd, directory, {"tasks.retention_count": 1_000_000})
         stack.callback(node.close)
         return node.port
     port = free_port()

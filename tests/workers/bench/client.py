@@ -49,9 +49,15 @@ async def measure(system: ModuleType, backlog: int, tasks: int = 0, samples: int
     if not tasks:
         return {"drain": drain}
 
+    # A backlog that was submitted in batches has not warmed up single submissions.
+    warm_up = tasks // 10
+    handles = [await system.submit(number) for number in range(warm_up)]
+    wait_for_results(system, backlog + warm_up)
+    del handles
+
     start = time.perf_counter()
     handles = [await system.submit(number) for number in range(tasks)]
-    one_by_one = tasks / (wait_for_results(system, backlog + tasks)[1] - start)
+    one_by_one = tasks / (wait_for_results(system, backlog + warm_up + tasks)[1] - start)
     await verify(system, handles)
     del handles
 

@@ -21,7 +21,7 @@ RATES = ("one_by_one", "drain", "workflows")
 # The bound on the ratio of taskd to each peer, by figure. None only prints the ratio.
 Goals = Mapping[str, tuple[str, float] | None]
 RELATIONS = {"At least": operator.ge, "At most": operator.le, "Below": operator.lt}
-GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1)}
+GOALS: Goals = {"one_by_one": ("At least", 1.5), "drain": ("At least", 5), "p50": ("Below", 1), "p99": None}
 POOL_GOALS: Goals = {"drain": ("At least", 3), "memory": ("At most", 1)}
 
 
@@ -49,13 +49,15 @@ def table(rounds: Rounds) -> list[str]:
 
 
 def goals(rounds: Rounds, bounds: Goals) -> list[str]:
-    """Compares the best configurations of taskd and of each peer. A goal must hold for every peer."""
+    """Compares the best configurations of taskd, of each peer and of all peers. A goal must hold for each."""
     systems: dict[str, list[str]] = {}
     for name in rounds:
         systems.setdefault(name.partition(",")[0], []).append(name)
     own = systems.pop("taskd", None)
     if not own or not systems:
         return []
+    if len(systems) > 1:
+        systems["the best peer"] = [name for names in systems.values() for name in names]
     lines = [f"| Scenario | {' | '.join(f'taskd ÷ {system}' for system in systems)} | Goal |"]
     lines.append("|---" * (len(systems) + 2) + "|")
     for figure, goal in bounds.items():
