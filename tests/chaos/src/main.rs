@@ -119,7 +119,7 @@ struct Options {
     /// Duration of the outage of the store with `--parts history` [default: 120], or of ZooKeeper with `--parts outage` [default: 300]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=3600))]
     outage: Option<u64>,
-    /// With `--parts soak`: the duration. Resource usage is checked in runs of at least 30 minutes
+    /// With `--parts soak`: the duration. Five minutes cover all workloads; resource usage is checked from 30 minutes
     #[arg(long, default_value_t = 45, value_parser = clap::value_parser!(u32).range(3..=600))]
     minutes: u32,
     /// With `--parts progress,history`: use the keeper instead of ZooKeeper
@@ -152,7 +152,7 @@ enum Part {
     Model,
     /// Planted bugs, each of which has to be found
     Planted,
-    /// An upgrade from 0.2.0, then all workloads together under random faults, while resource usage has to level off
+    /// An upgrade from 0.3.0, then all workloads together under random faults, while resource usage has to level off
     Soak,
 }
 

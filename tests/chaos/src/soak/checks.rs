@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 
 use anyhow::Result;
 use harness::lock;
 
+use super::applications;
 use super::history::{Record, children};
 use super::journal::Journal;
 use super::loads::{Loads, PRINTER};
@@ -41,6 +43,13 @@ pub(super) fn check(
     let mut counts = checks.commands()?;
     counts.extend(checks.workers()?);
     counts.extend(checks.jobs()?);
+    let notices = ids(&lock(&loads.webhook.inbox).accepted).join(" ");
+    for (more, violations) in
+        [loads.cancellations.check(&notices, end.is_some())?, applications::results(&loads.dir)]
+    {
+        counts.extend(more);
+        violations.into_iter().for_each(|text| journal.violation(text));
+    }
     counts.push(("archived", checks.archived.len()));
     let record = eyes.record()?;
     for (vip, address) in VIPS.iter().enumerate() {
@@ -140,20 +149,16 @@ impl Checks<'_> {
                 ));
             }
         }
-        let ([python, typescript], [from_python, from_typescript]) = (records.handled, records.submitted);
-        Ok(vec![
-            ("Python tasks", python),
-            ("TypeScript tasks", typescript),
-            ("Python submissions", from_python),
-            ("TypeScript submissions", from_typescript),
-        ])
+        Ok(records.counts)
     }
 
     fn jobs(&self) -> Result<Counts> {
-        let mut history = fs::read_to_string(self.loads.dir.join("jobs.history"))?;
-        history.truncate(history.rfind('\n').map_or(0, |end| end + 1));
+        let history = complete_lines(&self.loads.dir.join("jobs.history"))?;
         self.require_archived("step", history.lines().filter_map(|line| line.split(' ').nth(6)));
-        let runs = self.archived.values().filter(|record| record.is_run);
+        let runs = self
+            .archived
+            .values()
+            .filter(|record| record.is_run && record.job.as_deref() == Some("pipeline"));
         let [webhook, mail] =
             [&self.loads.webhook, &self.loads.mail].map(|target| ids(&lock(&target.inbox).accepted));
         let known = |ids: &[String]| ids.iter().filter(|id| self.archived.contains_key(*id)).count();
@@ -176,6 +181,13 @@ impl Checks<'_> {
         }
         Ok(counts)
     }
+}
+
+/// Reads a file that other processes append to, without an incomplete last line.
+pub(super) fn complete_lines(path: &Path) -> Result<String> {
+    let mut text = fs::read_to_string(path)?;
+    text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
+    Ok(text)
 }
 
 /// Returns the distinct IDs in some messages. The job checker searches them once for each run.

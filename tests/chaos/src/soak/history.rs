@@ -14,6 +14,9 @@ use super::journal::Journal;
 use crate::tasks::pipelines::query;
 use crate::tasks::{Attempt, Origin, Spec, View};
 
+/// The file in the run's directory that receives every row of the archive.
+pub(super) const COPY: &str = "archived.jsonl";
+
 /// A row of a `tasks` file, as `docs/reference/archive-format.md` describes it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -22,7 +25,9 @@ pub(super) struct Record {
     pub(super) state: String,
     pub(super) kind: String,
     pub(super) name: Option<String>,
+    pub(super) job: Option<String>,
     pub(super) is_run: bool,
+    pub(super) note: Option<String>,
     pub(super) result: Option<String>,
     /// The run, if the task is a step.
     pub(super) run: Option<String>,
@@ -52,7 +57,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Reads the new files in `dir/archive`, and appends their rows to `dir/archived.jsonl`.
+    /// Reads the new files in `dir/archive`, and appends their rows to [`COPY`].
     pub(super) fn read(&mut self, dir: &Path, journal: &Journal) -> Result<()> {
         for cluster in children(&dir.join("archive")) {
             for stream in ["tasks", "gaps"] {
@@ -62,8 +67,7 @@ impl History {
                     }
                     let Some(text) = decompress(&path)? else { continue };
                     self.files.insert(path.clone());
-                    let mut copy =
-                        File::options().create(true).append(true).open(dir.join("archived.jsonl"))?;
+                    let mut copy = File::options().create(true).append(true).open(dir.join(COPY))?;
                     copy.write_all(text.as_bytes())?;
                     for line in text.lines() {
                         let found = match serde_json::from_str(line) {
@@ -123,7 +127,12 @@ impl History {
                     listed.insert(id.to_owned(), task["state"].clone()).is_none(),
                     "task {id} is listed twice"
                 );
-                ensure!(self.tasks.contains_key(id), "task {id} is listed, but was never archived");
+                // The decisions of a workflow are steps without a name, and are not archived.
+                let is_decision = task["spec"]["rules"]["step"]["step"] == "";
+                ensure!(
+                    is_decision || self.tasks.contains_key(id),
+                    "task {id} is listed, but was never archived"
+                );
             }
             next = page["next"].as_str().map(str::to_owned);
             if next.is_none() {

@@ -14,6 +14,7 @@ use harness::{Client, Interrupt, lock};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
+use super::cancellations::Cancellations;
 use super::history::History;
 use super::journal::Journal;
 use super::site::{PEOPLE_ADDRESS, Site};
@@ -40,6 +41,7 @@ pub(super) struct Loads {
     pub(super) client: Client,
     pub(super) commands: Workload,
     pub(super) submissions: Submissions,
+    pub(super) cancellations: Cancellations,
     pub(super) webhook: Receiver,
     pub(super) mail: Receiver,
     /// The runs whose retry was acknowledged.
@@ -52,7 +54,7 @@ pub(super) struct Loads {
 }
 
 impl Loads {
-    /// Starts the commands and their schedules, and prepares the workloads that need the new release.
+    /// Starts the commands and their schedules, and prepares the other workloads.
     pub(super) fn start(site: &Site, submissions: Submissions, seed: u64) -> Result<Self> {
         let (dir, client) = (site.lab.dir.clone(), site.lab.client.clone());
         let webhook = Receiver::bind(&site.lab, PEOPLE_ADDRESS, receiver::http)?;
@@ -69,12 +71,14 @@ impl Loads {
             let options = ["--misfire", "all", "--overlap", "allow", "--name", name];
             tasks::add_schedule(&site.lab, &commands.shared, (name, every_s), stalls, &options)?;
         }
+        let cancellations = Cancellations::prepare(&dir)?;
         let (resumed, printers, history) = Default::default();
         Ok(Self {
             dir,
             client,
             commands,
             submissions,
+            cancellations,
             webhook,
             mail,
             resumed,

@@ -1,20 +1,23 @@
 //! `cargo xtask faults --parts soak`: all workloads together on a production build, under random faults.
 //!
 //! ```text
-//!   0.2.0 ─► rolling upgrade ─► archive ─► random faults ·························► drain ─► final checks
-//!   commands, schedules, virtual IPs ──────────────────────────────────────────────┤
-//!                                          workers, jobs, notifications ───────────┤
+//!   0.3.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
+//!   commands, schedules, virtual IPs, jobs, notifications, old and new workers ─┤
+//!                               cancellations, applications ────────────────────┤
 //! ```
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | [`site`], [`faults`] | The cluster, its upgrade and its faults |
-//! | [`loads`], [`workers`] | The workloads, most of which come from the other suites |
+//! | [`loads`], [`workers`], [`sdks`] | The workloads that both releases support, most of which come from the other suites |
+//! | [`cancellations`], [`applications`] | Cancelled pipelines, failing backlogs, crashing handlers, the outbox and workflows |
 //! | [`leaders`], [`history`], [`resources`] | Observations of the leaders, the archive and the resource usage |
 //! | [`checks`], [`levels`], [`monitor`] | The verdicts |
 //!
 //! After the upgrade, an error of the suite is reported as a violation and does not end the run.
 
+mod applications;
+mod cancellations;
 mod checks;
 mod faults;
 mod history;
@@ -24,6 +27,7 @@ mod levels;
 mod loads;
 mod monitor;
 mod resources;
+mod sdks;
 mod site;
 mod workers;
 
@@ -40,22 +44,28 @@ use rand::rngs::StdRng;
 use tooling::install;
 use tooling::workspace::Workspace;
 
+use self::applications::{Applications, Tools};
 use self::checks::Schedules;
 use self::faults::Faults;
 use self::journal::Journal;
 use self::loads::Loads;
 use self::monitor::Monitor;
+use self::sdks::Sdks;
 use self::site::Site;
 use self::workers::Workers;
 use crate::node::Program;
 use crate::tasks::pipelines::{self, StopOnDrop};
 use crate::tasks::{self, TaskResults};
 
-const OLD_RELEASE: &str = "tests/released/2/taskd.lzma";
+const OLD_RELEASE: &str = "tests/released/3/taskd.lzma";
 /// The length from which resource usage is checked. In a shorter run, caches and logs are still filling up in the middle third.
 const JUDGED_FROM: Duration = Duration::from_secs(30 * 60);
 /// The shortest age limit of the archive. The suite must be able to read a file that an outage has delayed.
 const ARCHIVE_AGE_MIN: Duration = Duration::from_secs(90);
+/// The shortest pause before the upgrade of a node, in which the load runs on the mixed cluster.
+const UPGRADE_PAUSE_MIN: Duration = Duration::from_secs(5);
+/// Every count of completed work must reach one for each such period of the run.
+const WORK_PERIOD: Duration = Duration::from_secs(3 * 60);
 /// The states of a task that has not finished.
 const UNFINISHED: &str = "scheduled,blocked,queued,running,retrying,cancelling";
 
@@ -78,7 +88,8 @@ pub struct Options {
 /// The cluster cannot be started or upgraded, or the suite is [interrupted](crate::Interrupted). The logs are then retained.
 pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
     install::programs(&[("xz", "xz-utils"), ("gzip", "gzip"), ("python3", "python3")])?;
-    workers::build(workspace)?;
+    sdks::build(workspace)?;
+    let tools = Tools::install(workspace)?;
     let Options { taskd, seed, keep_logs, .. } = options.clone();
     let scratch = tasks::Options {
         taskd,
@@ -90,21 +101,24 @@ pub fn run(workspace: &Workspace, options: &Options) -> Result<TaskResults> {
         failpoints: String::new(),
     };
     tasks::in_scratch_dir(&scratch, &|_, program, dir, interrupt| {
-        play(&workspace.root, options, program, dir, interrupt)
+        play(&workspace.root, &tools, options, program, dir, interrupt)
     })
 }
 
 fn play(
     root: &Path,
+    tools: &Tools,
     options: &Options,
     program: &Program,
     dir: &Path,
     interrupt: &Interrupt,
 ) -> Result<TaskResults> {
-    let mut site = Site::start(dir, &root.join(OLD_RELEASE), program, interrupt)?;
-    let (mut workers, submissions) = workers::prepare(root, &site)?;
+    let archive_age = (options.length / 7).max(ARCHIVE_AGE_MIN);
+    let mut site = Site::start(dir, &root.join(OLD_RELEASE), program, archive_age, interrupt)?;
+    let sdks = Sdks::copy(root, &site)?;
+    let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
-    journal.say(&format!("three nodes run 0.2.0; logs and samples are in {}", dir.display()));
+    journal.say(&format!("three nodes run 0.3.0; logs and samples are in {}", dir.display()));
     let loads = &Loads::start(&site, submissions, options.seed)?;
     let monitor = &Monitor::new(&site, loads, journal, options.length)?;
     monitor.follow(&site);
@@ -122,30 +136,42 @@ fn play(
         scope.spawn(move || loads.webhook.serve(seed, stop));
         scope.spawn(move || loads.mail.serve(!seed, stop));
 
-        site.upgrade(options.length / 180, journal).context("the upgrade failed")?;
-        journal.say("all nodes are upgraded, and the upgrade is finished");
-        site.enable_archive((options.length / 7).max(ARCHIVE_AGE_MIN), journal)?;
-        monitor.follow(&site);
         site.apply(&loads.jobs_config)?;
         workers.supervise(journal)?;
-        let submitters = [
+        let mut submitters = vec![
             scope.spawn(move || loads.feed_workers(seed, journal, stop_loads)),
             scope.spawn(|| loads.print(stop_loads)),
             scope.spawn(|| pipelines::resume(&loads.client, &dir.join("jobs"), &loads.resumed, stop_loads)),
         ];
+        site.upgrade((options.length / 180).max(UPGRADE_PAUSE_MIN), journal).context("the upgrade failed")?;
+        journal.say("all nodes are upgraded, and the upgrade is finished");
+        monitor.follow(&site);
+
+        site.apply(&format!("{}\n{}", loads.jobs_config, loads.cancellations.config))?;
+        let _worker = loads.cancellations.start_worker(&sdks)?;
+        let applications = Applications::start(&sdks, tools, seed)?;
+        submitters.extend(cancellations::JOBS.map(|job| {
+            scope.spawn(move || {
+                let operated = loads.cancellations.operate(job, loads, seed, [stop_loads, interrupt]);
+                journal.tolerate("end a run", operated);
+            })
+        }));
         is_complete.set();
-        journal.say("the archive, workers, jobs and notifications have joined");
+        journal.say(
+            "cancelled pipelines, failing backlogs, crashing handlers, the outbox and workflows have joined",
+        );
 
         inject(&mut site, &mut workers, monitor, options, journal)?;
         stop_loads.set();
+        journal.say("the last fault has ended");
+        journal.tolerate("recover from the last fault", site.wait_recovered(journal));
         for submitter in submitters {
             if submitter.join().is_err() {
                 journal.violation("Panic: a submitter panicked".to_owned());
             }
         }
-        journal.say("the last fault has ended");
-        journal.tolerate("recover from the last fault", site.wait_recovered(journal));
         let schedules = journal.tolerate("pause the schedules", pause(&site, loads));
+        journal.tolerate("finish the applications", applications.finish(interrupt));
         journal.tolerate("finish and archive all work", drain(&site, loads));
         anyhow::Ok(schedules.unwrap_or_default())
     })?;
@@ -238,8 +264,12 @@ fn conclude(
         );
     }
     let counts = journal.tolerate("check the evidence", monitor.check(Some(schedules))).unwrap_or_default();
-    for (name, _) in counts.iter().filter(|(_, count)| *count == 0) {
-        journal.violation(format!("Stalled: the run had no {name}"));
+    let minimum = options.length.div_duration_f64(WORK_PERIOD).max(1.0) as usize;
+    for (name, count) in &counts {
+        journal.note(&format!("{count} {name}"));
+        if *count < minimum {
+            journal.violation(format!("Stalled: the run had {count} {name}; the minimum is {minimum}"));
+        }
     }
     journal.tolerate("repeat the inconclusive stops", site.repeat_stops(journal));
     let levels = &lock(&monitor.resources).levels;
@@ -258,7 +288,7 @@ fn conclude(
         growing.into_iter().for_each(|text| journal.violation(text));
     }
     let table = format!(
-        "{}\nsoak of {} min from 0.2.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
+        "{}\nsoak of {} min from 0.3.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
         levels.table(),
         options.length.as_secs() / 60,
         options.seed,

@@ -102,7 +102,8 @@ impl<'a> Monitor<'a> {
             counts.iter().filter(|(name, _)| name.ends_with(suffix)).map(|(_, count)| count).sum::<usize>()
         };
         format!(
-            "{} faults, {} terms, {} commands, {} ticks, {} worker tasks, {} runs, {} notifications, {} archived",
+            "{} faults, {} terms, {} commands, {} ticks, {} worker tasks, {} runs, {} notifications, \
+             {} cancelled runs, {} recoveries from a backlog, {} crashing handlers, {} outbox rows, {} workflows, {} archived",
             self.faults.load(Ordering::Relaxed),
             self.leaders.terms(),
             sum("commands") + sum("outputs"),
@@ -110,6 +111,11 @@ impl<'a> Monitor<'a> {
             sum("tasks"),
             sum("runs"),
             sum("events"),
+            sum("with a cleanup") + sum("forced cancels"),
+            sum("from a backlog"),
+            sum("crashing handlers"),
+            sum("outbox rows"),
+            sum("workflows"),
             sum("archived"),
         )
     }

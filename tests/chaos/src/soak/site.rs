@@ -42,8 +42,10 @@ const STOP_ALLOWANCE: Duration = Duration::from_secs(1);
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(25);
 /// The size limit of the archive for each second of its age limit. Command output exceeds it, and all other data is far below it,
 /// so both limits delete files, and neither does so before the suite has read them.
-const ARCHIVE_BYTES_PER_S: u64 = 12_000;
+const ARCHIVE_BYTES_PER_S: u64 = 16_000;
 const OPERATORS: &str = "operator = [\"user:root\", \"cert:soak\"]\nreader = [\"user:*\"]\n";
+/// The kinds that the workers and their clients may run and submit.
+const KINDS: [&str; 5] = ["soak.*", "maintenance.*", "incidents.*", "flows.*", "ledger*"];
 
 /// The exit code of a daemon that its watchdog has terminated.
 const WATCHDOG_EXIT_CODE: i32 = 70;
@@ -59,7 +61,6 @@ pub(super) struct Site {
     pub(super) slowest_stop: Duration,
     /// True if the latest fault paused a daemon, which its watchdog may end when it resumes.
     pub(super) was_paused: bool,
-    token_hash: String,
     new_release: PathBuf,
     noise: Noise,
     pass: Pass,
@@ -68,8 +69,15 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Starts ZooKeeper and three nodes of the release in the LZMA file `packed`, and applies the virtual IPs.
-    pub(super) fn start(dir: &Path, packed: &Path, program: &Program, interrupt: &Interrupt) -> Result<Self> {
+    /// Starts ZooKeeper and three nodes of the release in the LZMA file `packed`, and applies the virtual IPs. The archive
+    /// retains its files for `archive_age`.
+    pub(super) fn start(
+        dir: &Path,
+        packed: &Path,
+        program: &Program,
+        archive_age: Duration,
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
         let ground = Ground::create(1, 3, 3)?;
         let net = Arc::clone(&ground.net);
         // A node that probes for a conflict would otherwise find a second holder, and hide that fencing has failed.
@@ -84,13 +92,17 @@ impl Site {
         let old =
             Program { taskd: unpack(packed, &dir.join("programs"))?, faketime: None, ..program.clone() };
         let (token, token_hash) = create_credentials(&dir.join("tls"), &old.taskd, &ground)?;
-        fs::write(dir.join("access.toml"), OPERATORS)?;
+        let grants =
+            format!("[token.soak]\nsha256 = \"{token_hash}\"\nwork = {KINDS:?}\nsubmit = {KINDS:?}\n");
+        fs::write(dir.join("access.toml"), format!("{OPERATORS}{grants}"))?;
+        fs::create_dir(dir.join("archive"))?;
         servers.start(interrupt)?;
 
         let mut nodes = Vec::new();
         for host in &ground.nodes {
             let mut node = Node::prepare(dir, &old, host, Host::on(&net, &host.0), servers.hosts(), DEFAULT)?;
             node.configure(&|config| configure(config, dir))?;
+            node.configure(&|config| limit_retention(config, dir, archive_age))?;
             node.disable_failpoints();
             node.start()?;
             nodes.push(node);
@@ -112,7 +124,6 @@ impl Site {
             token,
             slowest_stop,
             was_paused: false,
-            token_hash,
             new_release,
             noise: Noise::start(),
             pass: Pass::First,
@@ -135,38 +146,6 @@ impl Site {
         fs::hard_link(&self.new_release, &link)?;
         fs::rename(&link, link.with_extension(""))?;
         self.order(&["cluster", "finish-upgrade"])
-    }
-
-    /// Adds the settings that the old release rejects, and restarts one node at a time. Retention is reduced in the same step,
-    /// because a task that is purged before the archive exists cannot be recovered.
-    pub(super) fn enable_archive(&mut self, age: Duration, journal: &Journal) -> Result<()> {
-        let hash = &self.token_hash;
-        let grants =
-            format!("[token.soak]\nsha256 = \"{hash}\"\nwork = [\"soak.*\"]\nsubmit = [\"soak.*\"]\n");
-        fs::write(self.lab.dir.join("access.toml"), format!("{OPERATORS}{grants}"))?;
-        for node in &self.lab.nodes {
-            node.signal(Signal::SIGHUP)?;
-        }
-        let archive = self.lab.dir.join("archive");
-        fs::create_dir(&archive)?;
-        for node in 0..self.lab.nodes.len() {
-            self.lab.nodes[node].configure(&|config| {
-                config.set_quoted("archive.url", &archive);
-                config.set_quoted("archive.flush_interval", "2s");
-                config.set_quoted("archive.retention_age", format!("{}s", age.as_secs()));
-                config.set("archive.retention_bytes", &(age.as_secs() * ARCHIVE_BYTES_PER_S).to_string());
-                config.set("tasks.retention_count", "500");
-                // The count does not apply to worker tasks.
-                config.set("tasks.retention_bytes", "1048576");
-                config.set("tasks.failed_retention_count", "100");
-                config.set("tasks.output_retention_count", "100");
-                config.set("tasks.idempotency_count", "100");
-                config.set("tasks.state_retention_count", "2000");
-            })?;
-            self.restart(node, Signal::SIGTERM, journal)?;
-            self.wait_healthy(journal)?;
-        }
-        Ok(())
     }
 
     /// Applies the virtual IPs and `more` as the cluster configuration.
@@ -326,7 +305,7 @@ pub(super) fn is_held(eyes: &Observer) -> bool {
 
 /// Sets the keys of the installation guide, all of which both releases accept.
 fn configure(config: &mut NodeConfig, dir: &Path) {
-    for key in ["node.insecure", "tasks.heartbeat", "tasks.retention_count"] {
+    for key in ["node.insecure", "tasks.heartbeat"] {
         config.unset(key);
     }
     let bundle = dir.join(format!("tls/{}.pem", config.id));
@@ -342,6 +321,22 @@ fn configure(config: &mut NodeConfig, dir: &Path) {
     config.set_quoted("exec.user", "nobody");
     config.set_quoted("tasks.on_stop", "leave");
     config.set_quoted("vip.backend", "netlink");
+}
+
+/// Enables the archive, and sets limits that the load reaches in the first third of a run.
+fn limit_retention(config: &mut NodeConfig, dir: &Path, age: Duration) {
+    config.set_quoted("archive.url", dir.join("archive"));
+    config.set_quoted("archive.flush_interval", "2s");
+    config.set_quoted("archive.retention_age", format!("{}s", age.as_secs()));
+    config.set("archive.retention_bytes", &(age.as_secs() * ARCHIVE_BYTES_PER_S).to_string());
+    config.set("tasks.retention_count", "500");
+    // The count does not apply to worker tasks.
+    config.set("tasks.retention_bytes", "1048576");
+    config.set("tasks.failed_retention_count", "100");
+    config.set("tasks.output_retention_count", "100");
+    config.set("tasks.idempotency_count", "100");
+    // The outbox requires that IDs are retained for five minutes.
+    config.set("tasks.state_retention_count", "12000");
 }
 
 /// Unpacks a released binary into `dir`, and returns its path.

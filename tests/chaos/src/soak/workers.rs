@@ -1,48 +1,71 @@
-//! A worker and a client of each SDK, which run the programs in `tests/workers/apps`, and the check of their records.
+//! A worker and a client of each current and released SDK, which run the programs in `tests/workers/apps`, and the check of their records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, PipeWriter, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use harness::cluster::Host;
-use harness::{Daemon, Interrupt, lock, process};
+use harness::{Daemon, Interrupt, lock};
 use nix::sys::signal::Signal;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-use tooling::workspace::{self, Workspace};
-use tooling::{install, shell};
 
+use super::checks::{Counts, complete_lines};
 use super::journal::Journal;
-use super::site::{HTTP_PORT, Site};
+use super::sdks::{CURRENT, RELEASED, Sdks};
 use crate::tasks::Job;
-use crate::vips::ground::CLIENT;
 
-/// The name of each SDK, and the command lines of its worker and its client.
-const SDKS: [(&str, &str, &str); 2] = [
-    ("python", "python3 -m taskd_worker run handlers:app", "python3 client.py"),
-    ("typescript", "node node_modules/taskd-worker/dist/cli.js run handlers.mjs", "node client.mjs"),
+#[derive(Debug)]
+struct Sdk {
+    name: &'static str,
+    release: &'static str,
+    /// The program that defines the task `work`.
+    module: &'static str,
+    is_python: bool,
+    /// The names under which its returned handlers and its acknowledged submissions are counted.
+    counts: [&'static str; 2],
+}
+
+const SDKS: [Sdk; 4] = [
+    Sdk {
+        name: "python",
+        release: CURRENT,
+        module: "handlers",
+        is_python: true,
+        counts: ["Python tasks", "Python submissions"],
+    },
+    Sdk {
+        name: "typescript",
+        release: CURRENT,
+        module: "handlers",
+        is_python: false,
+        counts: ["TypeScript tasks", "TypeScript submissions"],
+    },
+    Sdk {
+        name: "old-python",
+        release: RELEASED,
+        module: "released",
+        is_python: true,
+        counts: ["0.3.0 Python tasks", "0.3.0 Python submissions"],
+    },
+    Sdk {
+        name: "old-typescript",
+        release: RELEASED,
+        module: "released",
+        is_python: false,
+        counts: ["0.3.0 TypeScript tasks", "0.3.0 TypeScript submissions"],
+    },
 ];
 /// The deadline of a worker's shutdown, whose own timeouts add up to 3 s.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 const START_WITHIN: Duration = Duration::from_secs(60);
 
-/// Builds the TypeScript SDK, unless everything is built already.
-pub(super) fn build(workspace: &Workspace) -> Result<()> {
-    let dir = workspace.root.join("clients/typescript");
-    if workspace::is_built() && dir.join("dist/cli.js").exists() {
-        return Ok(());
-    }
-    install::npm_packages(&dir)?;
-    shell::run("tsc", Command::new("npm").current_dir(&dir).args(["run", "--silent", "build"]))
-}
-
-/// The processes of both SDKs. Dropping this kills them.
+/// The processes of all SDKs. Dropping this kills them.
 #[derive(Debug)]
 pub(super) struct Workers {
     /// The workers in the order of [`SDKS`], followed by the clients.
@@ -67,48 +90,38 @@ pub(super) struct Records {
     pub(super) acknowledged: BTreeMap<String, u64>,
     /// The task and attempt of each handler that has returned.
     pub(super) returned: BTreeSet<(String, u64)>,
-    /// The number of acknowledged submissions, and of handlers that have returned, in the order of [`SDKS`].
-    pub(super) submitted: [usize; 2],
-    pub(super) handled: [usize; 2],
+    pub(super) counts: Counts,
 }
 
-/// Copies the SDKs and the programs, so that a build does not change them during the run. Starts no process.
-pub(super) fn prepare(root: &Path, site: &Site) -> Result<(Workers, Submissions)> {
-    let (dir, apps) = (&site.lab.dir, site.lab.dir.join("apps"));
-    let package = apps.join("node_modules/taskd-worker");
-    fs::create_dir_all(&package)?;
-    for (from, to) in [
-        ("tests/workers/apps/.", &apps),
-        ("clients/python/src/.", &apps),
-        ("clients/typescript/dist", &package),
-        ("clients/typescript/package.json", &package),
-    ] {
-        process::run(Command::new("cp").arg("-r").arg(root.join(from)).arg(to), "")?;
-    }
-    fs::write(apps.join("records"), "")?;
-    fs::hard_link(apps.join("records"), dir.join("workers.records"))?;
-    let urls: Vec<_> = site.ground.nodes.iter().map(|(_, ip)| format!("https://{ip}:{HTTP_PORT}")).collect();
-    let command = |sdk: &str, line: &str| {
-        let mut command = Host::on(&site.ground.net, CLIENT).command("env");
-        command.args(line.split(' ')).current_dir(&apps).env_remove("PYTHONDONTWRITEBYTECODE");
-        command.env("TASKD_URL", urls.join(",")).env("TASKD_BEARER", &site.token);
-        command.env("TASKD_CA_FILE", dir.join("tls/http.crt")).env("SUITE_RECORDS", apps.join("records"));
-        command.env("SUITE_APP", "soak").env("SUITE_WORKER", sdk);
+/// Prepares the workers and the clients. Starts no process.
+pub(super) fn prepare(sdks: &Sdks) -> Result<(Workers, Submissions)> {
+    // The handlers create many files beside their records, so only a link is among the retained files at the top.
+    let records = sdks.dir.join(CURRENT).join("apps/records");
+    fs::write(&records, "")?;
+    fs::hard_link(&records, sdks.dir.join("workers.records"))?;
+    let command = |sdk: &Sdk, line: &str| {
+        let mut command = sdks.command(sdk.release, if sdk.is_python { "python3" } else { "node" });
+        command.args(line.split(' ')).env("SUITE_RECORDS", &records);
+        command.env("SUITE_APP", "soak").env("SUITE_WORKER", sdk.name);
         command
     };
-    let daemon = |name: String| Daemon::new(&name, dir.join(format!("{name}.log")));
     let (mut processes, mut inputs) = (Vec::new(), Vec::new());
-    for (sdk, worker, _) in SDKS {
-        let line = format!("{worker} --name {sdk} --label sdk={sdk} --shutdown-timeout 2s --kill-grace 1s");
-        processes.push((daemon(format!("{sdk}-worker")), command(sdk, &line)));
+    for sdk @ Sdk { name, module, .. } in &SDKS {
+        let run = match sdk.is_python {
+            true => format!("-m taskd_worker run {module}:app"),
+            false => format!("node_modules/taskd-worker/dist/cli.js run {module}.mjs"),
+        };
+        let line = format!("{run} --name {name} --label sdk={name} --shutdown-timeout 2s --kill-grace 1s");
+        processes.push((sdks.daemon(&format!("{name}-worker")), command(sdk, &line)));
     }
-    for (sdk, _, client) in SDKS {
-        let ((reader, writer), mut command) = (io::pipe()?, command(sdk, client));
+    for sdk in &SDKS {
+        let (reader, writer) = io::pipe()?;
+        let mut command = command(sdk, if sdk.is_python { "client.py" } else { "client.mjs" });
         command.stdin(reader);
-        processes.push((daemon(format!("{sdk}-client")), command));
+        processes.push((sdks.daemon(&format!("{}-client", sdk.name)), command));
         inputs.push(writer);
     }
-    Ok((Workers { processes }, Submissions { dir: dir.clone(), inputs, jobs: Mutex::default() }))
+    Ok((Workers { processes }, Submissions { dir: sdks.dir.clone(), inputs, jobs: Mutex::default() }))
 }
 
 impl Workers {
@@ -175,8 +188,8 @@ impl Submissions {
             options["lock"] = json!(key);
             job.limits.push((key, 1));
         }
-        if let Some((sdk, ..)) = SDKS.get(random.random_range(0..2 * SDKS.len())) {
-            options["require"] = json!([format!("sdk={sdk}")]);
+        if let Some(sdk) = SDKS.get(random.random_range(0..2 * SDKS.len())) {
+            options["require"] = json!([format!("sdk={}", sdk.name)]);
         }
         let number = {
             let mut jobs = lock(&self.jobs);
@@ -185,8 +198,10 @@ impl Submissions {
             jobs.len() - 1
         };
         let args = json!([number, ms, u8::from(random.random_ratio(1, 10))]);
-        let request = json!({ "number": number, "app": "soak", "call": "submit", "task": "work", "args": args, "options": options });
-        let mut input = &self.inputs[number % SDKS.len()];
+        let (module, mut input) = (SDKS[number % SDKS.len()].module, &self.inputs[number % SDKS.len()]);
+        let request = json!({
+            "number": number, "app": "soak", "module": module, "call": "submit", "task": "work", "args": args, "options": options,
+        });
         input.write_all(format!("{request}\n").as_bytes()).context("failed to write to a client")
     }
 
@@ -194,18 +209,19 @@ impl Submissions {
     pub(super) fn records(&self) -> Result<Records> {
         let mut records = Records::default();
         let mut lines = Vec::new();
-        for (index, (sdk, ..)) in SDKS.iter().enumerate() {
-            let log = fs::read_to_string(self.dir.join(format!("{sdk}-client.log"))).unwrap_or_default();
+        for Sdk { name, counts: [_, submissions], .. } in SDKS {
+            let log = fs::read_to_string(self.dir.join(format!("{name}-client.log"))).unwrap_or_default();
+            let before = lines.len();
             for response in log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
                 if let Some((number, id)) = response["number"].as_u64().zip(response["value"].as_str()) {
                     lines.push(format!("A w{number} {id}\n"));
                     records.acknowledged.insert(id.to_owned(), number);
-                    records.submitted[index] += 1;
                 }
             }
+            records.counts.push((submissions, lines.len() - before));
         }
-        let text = fs::read_to_string(self.dir.join("workers.records"))?;
-        for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+        let (text, mut handled) = (complete_lines(&self.dir.join("workers.records"))?, BTreeMap::new());
+        for line in text.split_inclusive('\n') {
             let [event, id, attempt, sdk, _, at_ns] = line.split_whitespace().collect::<Vec<_>>()[..] else {
                 // The checker reports it as malformed.
                 lines.push(line.to_owned());
@@ -218,7 +234,7 @@ impl Submissions {
             };
             if kind == "E" {
                 records.returned.insert((id.to_owned(), attempt.parse()?));
-                records.handled[usize::from(sdk != SDKS[0].0)] += 1;
+                *handled.entry(sdk).or_default() += 1;
             }
             let job = records
                 .acknowledged
@@ -229,6 +245,7 @@ impl Submissions {
                 at_ns.parse::<u64>()? / 1_000_000_000
             ));
         }
+        records.counts.extend(SDKS.map(|sdk| (sdk.counts[0], handled.remove(sdk.name).unwrap_or(0))));
         (records.history, records.jobs) = (lines.concat(), lock(&self.jobs).clone());
         Ok(records)
     }

@@ -1,0 +1,72 @@
+//! The current and the released SDKs, and the environment in which their programs reach the cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use harness::cluster::Host;
+use harness::{Daemon, process};
+use tooling::workspace::{self, Workspace};
+use tooling::{install, shell};
+
+use super::site::{HTTP_PORT, Site};
+use crate::vips::ground::CLIENT;
+
+/// The directories that `copy_sdks.sh` creates.
+pub(super) const CURRENT: &str = "current";
+pub(super) const RELEASED: &str = "released";
+
+/// Builds the TypeScript SDK, unless everything is built already.
+pub(super) fn build(workspace: &Workspace) -> Result<()> {
+    let dir = workspace.root.join("clients/typescript");
+    if workspace::is_built() && dir.join("dist/cli.js").exists() {
+        return Ok(());
+    }
+    install::npm_packages(&dir)?;
+    shell::run("tsc", Command::new("npm").current_dir(&dir).args(["run", "--silent", "build"]))
+}
+
+/// Copies of the SDKs and of the programs in `tests/workers`.
+#[derive(Debug)]
+pub(super) struct Sdks {
+    /// The directory of the run.
+    pub(super) dir: PathBuf,
+    host: Host,
+    urls: String,
+    token: String,
+}
+
+impl Sdks {
+    pub(super) fn copy(root: &Path, site: &Site) -> Result<Self> {
+        let (dir, mut copy) = (site.lab.dir.clone(), Command::new("sh"));
+        process::run(copy.args(["-c", include_str!("copy_sdks.sh"), "sh"]).arg(root).current_dir(&dir), "")?;
+        let urls: Vec<_> =
+            site.ground.nodes.iter().map(|(_, ip)| format!("https://{ip}:{HTTP_PORT}")).collect();
+        Ok(Self {
+            dir,
+            host: Host::on(&site.ground.net, CLIENT),
+            urls: urls.join(","),
+            token: site.token.clone(),
+        })
+    }
+
+    /// Returns a command that runs on the workers' host, in the programs of `release`, which is [`CURRENT`] or [`RELEASED`].
+    pub(super) fn command(&self, release: &str, program: impl AsRef<Path>) -> Command {
+        let (tree, mut command) = (self.dir.join(release), self.host.command(program));
+        command.current_dir(tree.join("apps")).env_remove("PYTHONDONTWRITEBYTECODE");
+        command.env("PYTHONPATH", tree.join("clients/python/src"));
+        command.env("TASKD_URL", &self.urls).env("TASKD_BEARER", &self.token);
+        command.env("TASKD_CA_FILE", self.certificate());
+        command
+    }
+
+    /// Returns the certificate of the HTTP API.
+    pub(super) fn certificate(&self) -> PathBuf {
+        self.dir.join("tls/http.crt")
+    }
+
+    /// Returns a process that has not started, whose log is retained after a failure.
+    pub(super) fn daemon(&self, name: &str) -> Daemon {
+        Daemon::new(name, self.dir.join(format!("{name}.log")))
+    }
+}

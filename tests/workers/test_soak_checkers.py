@@ -1,0 +1,95 @@
+"""The checkers of the soak accept a clean history, and detect each kind of violation."""
+
+import json
+from collections.abc import Iterable
+from pathlib import Path
+
+from harness.marks import Mark
+from harness.records import Execution
+from soak import incidents, outbox, workflows
+from soak.incidents import Submitted
+from soak.load import Archive, Report, Task
+
+
+def rules(report: Report) -> set[str]:
+    return {text.partition(":")[0] for text in report.violations} | {"pending" for _ in report.pending}
+
+
+def calls(task: str, times: Iterable[int], last_event: str = "end") -> list[Execution]:
+    """Returns an execution for each start time. Only the last one can return."""
+    found = [Execution(task, attempt, "worker", 1, at, at) for attempt, at in enumerate(times, 1)]
+    found[-1].last_event = last_event
+    return found
+
+
+def test_crashes_must_harm_only_their_task() -> None:
+    submitted = [Submitted("healthy", "sleep", 7), Submitted("bad", "die", 0)]
+    tasks = {"healthy": Task("", "succeeded", [7, 2]), "bad": Task("", "dead")}
+    healthy, crashes = calls("healthy", [1, 2]), calls("bad", range(5), "start")
+    clean = incidents.check(submitted, tasks, healthy + crashes)
+    assert not rules(clean)
+    assert (clean.counts["crashing handlers"], clean.counts["survivors of a crash"]) == (1, 1)
+    for rule, changed, history in [
+        ("WrongState", tasks | {"healthy": Task("", "dead")}, healthy + crashes),
+        ("WrongState", tasks | {"bad": Task("", "succeeded")}, healthy + crashes),
+        ("wrong result", tasks | {"healthy": Task("", "succeeded", [8, 2])}, healthy + crashes),
+        ("lost", tasks, crashes),
+        ("CrashLoop", tasks, healthy + calls("bad", range(20), "start")),
+        ("pending", {"healthy": tasks["healthy"]}, healthy + crashes),
+    ]:
+        assert rule in rules(incidents.check(submitted, changed, history))
+
+
+def test_healthy_tasks_must_overtake_a_backlog() -> None:
+    def check(wait: int) -> Report:
+        submitted = [Submitted("backlog", "store", 0), *(Submitted(f"{n}", "sleep", n, n) for n in range(20))]
+        tasks = {each.id: Task("", "succeeded", [each.number, 1]) for each in submitted}
+        tasks["backlog"] = Task("", "succeeded", [0, 1000])
+        history = [call for n in range(20) for call in calls(f"{n}", [n + wait])]
+        return incidents.check(submitted, tasks, calls("backlog", range(1000)) + history)
+
+    assert not rules(check(10))
+    assert check(10).counts["successes during a backlog"] == 20
+    assert rules(check(incidents.BACKLOG_TASKS)) == {"Starved"}
+
+
+def test_each_committed_row_and_no_other_must_have_one_task() -> None:
+    orders, tasks = {"a": "1"}, {"a": Task("", "succeeded", "1")}
+    notes = [["a", 1, "1", 0.0], ["a", 2, "1", 1.0]]
+    assert outbox.check(orders, tasks, notes) == Report({"outbox rows": 1})
+    for rule, report in [
+        ("pending", outbox.check(orders | {"b": "2"}, tasks, notes)),
+        ("Phantom", outbox.check(orders, tasks, [*notes, ["b", 1, "2", 2.0]])),
+        ("Phantom", outbox.check(orders, tasks | {"b": Task("", "cancelled")}, notes)),
+        ("TwoTasks", outbox.check(orders, tasks, [*notes, ["a", 1, "1", 2.0]])),
+        ("WrongResult", outbox.check(orders, {"a": Task("", "succeeded", "2")}, notes)),
+        ("WrongResult", outbox.check(orders, tasks, [])),
+    ]:
+        assert rules(report) == {rule}
+
+
+def test_workflows_must_run_each_step_once_and_receive_their_signal() -> None:
+    token = ["python", 1, "a"]
+    result = {"token": token, "winner": "pack-0", "shipped": "s.1", "delivery": 1, "id": "w"}
+    marks = [Mark("charge", "c.1", token), Mark("pack-0", "p.1", "c.1"), Mark("pack-1", "q.1", "c.1")]
+    marks += [Mark("ship", "s.1", ["pack-0", ["p.1", "q.1"]]), Mark("close", "x.1", "c.1")]
+
+    def check(task: Task, history: list[Mark]) -> Report:
+        return workflows.check({1: "w"}, {"w": task}, {"1": history})
+
+    succeeded = Task("", "succeeded", result)
+    assert check(succeeded, marks) == Report({"workflows": 1, "signals": 1})
+    assert "ran after" in check(succeeded, [*marks, Mark("charge", "c.2", token)]).violations[0]
+    assert "result" in check(Task("", "succeeded", result | {"delivery": 2}), marks).violations[0]
+    assert "failed" in check(Task("", "failed"), marks).violations[0]
+    assert rules(workflows.check({1: "w"}, {}, {"1": marks[:4]})) == {"pending"}
+
+
+def test_archive_returns_the_newest_complete_record(tmp_path: Path) -> None:
+    path, row = tmp_path / "archived.jsonl", {"id": "a", "kind": "k"}
+    newer = json.dumps(row | {"state": "succeeded", "result": "[1]", "revision": 5})
+    archive = Archive(path)
+    path.write_text(newer[:10])
+    assert archive.tasks() == {}
+    path.write_text(f"{newer}\n{json.dumps(row | {'state': 'dead', 'revision': 3})}\n")
+    assert archive.tasks() == {"a": Task("k", "succeeded", [1], 5)}
