@@ -196,7 +196,10 @@ impl Schedules {
                 && origin.schedule == *schedule.name()
                 && origin.tick_ms > now.wall_ms
         };
-        let early = engine.db().iter().filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
+        let early = engine
+            .db()
+            .iter_except_backlog()
+            .filter(|task| task.spec.origin.as_deref().is_some_and(is_early));
         for id in early.map(|task| task.id()).collect::<Vec<_>>() {
             engine.annotate(id, Annotation::Triggered);
         }
