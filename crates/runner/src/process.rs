@@ -148,21 +148,25 @@ pub(crate) async fn run(
         }
     };
     let start_by = time::Instant::now() + START_TIMEOUT;
+    let dir = shims.store.attempt(attempt);
     let mut workspace_dir = workspace.as_ref().map(|it| shims.workspaces.dir(it));
     let (mut permit, mut enters_workspace) = (permit, false);
     if let Some(workspace) = workspace {
         let (own, now_ms) = (Arc::clone(&shims), clock.wall().0);
         let opening =
             try_blocking(
-                move || Ok(workspace::open(&own, &workspace, now_ms).map(|exists| (permit, exists))),
+                move || Ok(workspace::open(&own, &workspace, now_ms).map(|access| (permit, access))),
             );
         let Ok(opened) = time::timeout_at(start_by, opening).await else {
             return withdrawn(&shims.store, attempt, control.request(), &clock);
         };
         match opened.unwrap_or_else(|error| Err(OpenError::Io(error))) {
-            Ok((returned, exists)) => {
-                (permit, enters_workspace) = (returned, exists && process.cwd.is_none());
-                workspace_dir = workspace_dir.map(|dir| if exists { dir } else { dir.lost() });
+            Ok((returned, access)) => {
+                permit = returned;
+                enters_workspace = access == workspace::Access::Ready && process.cwd.is_none();
+                if access == workspace::Access::Lost {
+                    workspace_dir = workspace_dir.map(|it| it.lost(&dir.join(store::CONTEXT)));
+                }
             }
             Err(error) => return workspace::rejected(&shims, attempt, error, &clock),
         }
@@ -172,7 +176,6 @@ pub(crate) async fn run(
         Ok(permit) => permit,
         Err(end) => return Ended::never_started(attempt, end, &clock),
     };
-    let dir = shims.store.attempt(attempt);
     let mut env: Vec<(String, String)> = process.env.into_iter().chain(variables).collect();
     // A checkpoint from another service of this kind may not be valid UTF-8, and cannot be passed then.
     let checkpoint = checkpoint.and_then(|checkpoint| String::from_utf8(checkpoint.into_bytes()).ok());

@@ -143,7 +143,9 @@ impl Workspaces {
         if !exits::contains_all(&path, &workspace.exited).map_err(OpenError::Io)? {
             return Err(OpenError::Outdated);
         }
-        exits::create(&path).map_err(OpenError::Io)?;
+        if !workspace.is_for_cleanup {
+            exits::prepare(&path).map_err(OpenError::Io)?;
+        }
         let users = workspace.users.iter().map(|user| user.as_deref().or(default_user));
         access::admit(&dir, users).map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => OpenError::NoAccessLists,

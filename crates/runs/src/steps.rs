@@ -300,9 +300,13 @@ fn admit(
 ) -> Result<u64, Obstacle> {
     // The queue may be full of runs, so each can always have one task.
     let (run, bytes) = (parent.id, spec.payload.len() as u64);
-    let admitted = if is_idle { engine.check_quota(&spec.kind, bytes) } else { engine.check_room(spec) };
+    let fits_queue = is_idle || engine.check_queue(spec, 1).is_ok();
     let is_regular = parent.spec.origin.as_ref().is_some_and(|origin| !origin.backfill);
-    if admitted.is_err() && !(is_idle && is_regular && backfills.leaves_room(engine.db(), spec)) {
+    let mut fits_quota = || {
+        engine.check_quota(&spec.kind, bytes).is_ok()
+            || is_regular && backfills.leaves_room(engine.db(), spec)
+    };
+    if !(fits_queue && fits_quota()) {
         let reason = format!("the queue is full, or the quota for kind {:?} is exhausted", spec.kind);
         return Err(Obstacle::Other(reason));
     }

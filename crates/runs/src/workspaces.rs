@@ -41,7 +41,7 @@ pub(crate) fn users(run: &Run) -> Vec<Option<String>> {
     BTreeSet::from_iter(users).into_iter().collect()
 }
 
-/// The latest attempts that have exited in a run's workspace and whose outcomes count, oldest first.
+/// The latest attempts that have succeeded in a run's workspace and whose outcomes count, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Exits(VecDeque<AttemptId>);
 
@@ -56,21 +56,21 @@ impl Exits {
         exits
     }
 
-    /// Adds the task of a step that has finished.
+    /// Adds the task of a step that has finished. A node reports a failure even if it could not record it.
     pub(crate) fn add(&mut self, run: &Run, task: &Task) {
-        self.0.extend(last_exit(run, task));
+        self.0.extend(last_exit(run, task, AttemptEnd::is_success));
         if self.0.len() > EXITS_MAX {
             self.0.pop_front();
         }
     }
 }
 
-/// Returns the last attempt of a task that has exited in the run's workspace. A node records only such attempts reliably.
-fn last_exit(run: &Run, task: &Task) -> Option<AttemptId> {
+/// Returns the last attempt of a task that has a matching end in the run's workspace. A node does not record cleanups.
+fn last_exit(run: &Run, task: &Task, matches: fn(&AttemptEnd) -> bool) -> Option<AttemptId> {
     let step = run.step_of(task.step_of()?).filter(|_| run.job().workspace_bytes.is_some())?;
     let is_command = run.is_bound(step) && task.spec.kind == "exec" && !task.is_for_worker();
-    let exited = task.attempts.iter().rfind(|it| matches!(it.end, Some(AttemptEnd::Exited { .. })))?;
-    (is_command && run.node() == Some(&exited.node))
+    let exited = task.attempts.iter().rfind(|it| it.end.as_ref().is_some_and(matches))?;
+    (is_command && !run.is_cleanup(step) && run.node() == Some(&exited.node))
         .then(|| AttemptId { task: task.id(), number: exited.number })
 }
 
@@ -80,8 +80,9 @@ pub(crate) fn workspace(engine: &Engine, active: &Active, task: &Task) -> Option
     let (bytes_max, of) = (run.job().workspace_bytes?, task.step_of()?);
     let step = run.step_of(of).filter(|step| run.is_bound(*step))?;
     let key = engine.db().run_of(task)?.run.as_ref()?.workspace?;
-    // A checkpoint refers to the files of the task's earlier attempts.
-    let own = last_exit(run, task).filter(|_| task.checkpoint.is_some());
+    // A checkpoint refers to the files of the task's earlier attempts, so even a failed one must be on record.
+    let own = last_exit(run, task, |end| matches!(end, AttemptEnd::Exited { .. }))
+        .filter(|_| task.checkpoint.is_some());
     Some(Workspace {
         id: WorkspaceId { run: of.run, key },
         bytes_max,

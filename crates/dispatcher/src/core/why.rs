@@ -67,7 +67,8 @@ impl Core {
             remedy = None;
         }
         // A plain retry does not help if the reason recommends an option.
-        let remedy = remedy.filter(|_| !reason.contains("; use taskd job resume --"));
+        let is_plain_retry = |hint: &str| hint.starts_with("taskd task retry ") && !hint.contains("--");
+        remedy.take_if(|hint| is_plain_retry(hint) && reason.contains("; use taskd job resume --"));
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy, cause, cancelled_dependents }
     }

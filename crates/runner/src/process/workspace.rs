@@ -12,11 +12,22 @@ use crate::attempt::{Ended, NodeProblem};
 use crate::fault::Fault;
 use crate::workspaces::OpenError;
 
-/// Opens a workspace. Returns false if a cleanup has to run without it. Blocking.
-pub(super) fn open(shims: &Shims, workspace: &Workspace, now_ms: u64) -> Result<bool, OpenError> {
+/// The state of the workspace with which a command starts. Only a cleanup starts unless it is ready.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Ready,
+    /// The directory could not be checked or prepared. The cleanup receives its path, but starts in another directory.
+    Unchecked,
+    /// The directory is missing or outdated.
+    Lost,
+}
+
+/// Opens a workspace. Blocking.
+pub(super) fn open(shims: &Shims, workspace: &Workspace, now_ms: u64) -> Result<Access, OpenError> {
     match shims.workspaces.open(workspace, shims.user.as_deref(), now_ms) {
-        Ok(()) => Ok(true),
-        Err(_) if workspace.is_for_cleanup => Ok(false),
+        Ok(()) => Ok(Access::Ready),
+        Err(OpenError::Gone | OpenError::Outdated) if workspace.is_for_cleanup => Ok(Access::Lost),
+        Err(_) if workspace.is_for_cleanup => Ok(Access::Unchecked),
         Err(error) => Err(error),
     }
 }

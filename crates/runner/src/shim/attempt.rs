@@ -139,8 +139,8 @@ fn read_order(dir: &Path, state: &ShimState) -> io::Result<Option<StartFile>> {
     }
 }
 
-/// Makes the workspace of a task that has exited durable, and records the exit. Returns another end if that fails, or if a successful
-/// task has made the workspace too large.
+/// Makes the workspace of a task that has exited durable, and records the exit. Returns another end for a successful task if that
+/// fails or the workspace is too large.
 fn settle_workspace(StartFile { attempt, task, .. }: &StartFile, end: End, started_ms: u64) -> End {
     let workspace = task.context.as_ref().and_then(|context| context.workspace.as_ref());
     let Some(workspace) = workspace.filter(|_| matches!(end.end, AttemptEnd::Exited { .. })) else {
@@ -148,9 +148,14 @@ fn settle_workspace(StartFile { attempt, task, .. }: &StartFile, end: End, start
     };
     let is_item = task.env.iter().any(|(name, _)| name == "TASKD_ITEM_INDEX");
     let synced = workspace.sync(started_ms, is_item);
+    if !end.end.is_success() {
+        // The task may have failed because the disk is full. A node fault would repeat it regardless of its retry policy.
+        let _ = workspace.record_exit(*attempt);
+        return end;
+    }
     match synced.and_then(|bytes| workspace.record_exit(*attempt).map(|()| workspace.excess(bytes))) {
-        Ok(Some(message)) if end.end.is_success() => AttemptEnd::Refused { message }.into(),
-        Ok(_) => end,
+        Ok(Some(message)) => AttemptEnd::Refused { message }.into(),
+        Ok(None) => end,
         Err(error) => End { began: true, ..Fault::own("write the workspace to disk", &error).into() },
     }
 }

@@ -3,8 +3,8 @@
 //! The record is a file next to the directory, with a line for each attempt. A restore that only overwrites files therefore also
 //! reverts the record.
 //!
-//! **Invariant** an attempt's line reaches the disk after its files and before its exit is reported, so a crash cannot make a
-//! workspace appear outdated.
+//! **Invariant** a successful attempt's line reaches the disk after its files and before its exit is reported, so a crash cannot
+//! make a workspace appear outdated.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,11 +13,15 @@ use std::path::{Path, PathBuf};
 
 use atomic_file::if_exists;
 use proto::AttemptId;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 
 use crate::store;
 
 /// The end of a record's name, after the name of its workspace.
 pub(super) const SUFFIX: &str = ".exits";
+/// Space that each start reserves past the end of the record, in bytes. It suffices for more than 1,000 concurrent attempts.
+const RESERVED_BYTES: u64 = 64 << 10;
 
 /// Returns the path of the record of the workspace at `dir`.
 pub(super) fn path(dir: &Path) -> PathBuf {
@@ -26,16 +30,21 @@ pub(super) fn path(dir: &Path) -> PathBuf {
     path.into()
 }
 
-/// Creates the record unless it exists. Blocking.
-pub(super) fn create(dir: &Path) -> io::Result<()> {
+/// Creates the record unless it exists, and reserves space so that a step that fills the disk can still record its exit. Blocking.
+pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     let mut file = store::open_regular(&path(dir), File::options().append(true).create(true))?;
-    if file.metadata()?.len() == 0 {
-        // Allocates the first block, so that a step that fills the disk can still record its exit.
+    let len = file.metadata()?.len();
+    if len == 0 {
+        // Allocates the first block even if the file system cannot reserve space.
         file.write_all(b"\n")?;
         file.sync_data()?;
         atomic_file::sync_parent(dir)?;
     }
-    Ok(())
+    match fallocate(&file, FallocateFlags::KEEP_SIZE, len, RESERVED_BYTES) {
+        Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
+        // Not every file system supports reservations.
+        _ => Ok(()),
+    }
 }
 
 /// Adds an attempt to the record. Does nothing if there is none, because the workspace is lost. Blocking.

@@ -46,14 +46,15 @@ impl WorkspaceDir {
         })
     }
 
-    /// Returns a path that does not exist, for a cleanup that must not use the workspace.
-    pub(crate) fn lost(self) -> Self {
-        Self { path: self.path.with_extension("lost"), ..self }
+    /// Returns a path that does not exist, for a cleanup that must not use the workspace. If the cleanup creates it, it is removed
+    /// with `context_dir`.
+    pub(crate) fn lost(self, context_dir: &Path) -> Self {
+        Self { path: context_dir.join("workspace"), ..self }
     }
 
-    /// Records that an attempt has exited. Must follow [`sync`](Self::sync). Blocking.
+    /// Records that an attempt has exited, unless it is a cleanup. Must follow [`sync`](Self::sync). Blocking.
     pub(crate) fn record_exit(&self, attempt: AttemptId) -> io::Result<()> {
-        super::exits::append(&self.path, attempt)
+        if self.bytes_max.is_some() { super::exits::append(&self.path, attempt) } else { Ok(()) }
     }
 
     /// Forces the changes since `started_ms` to disk, so that a power failure cannot take the files of a finished step. Returns the

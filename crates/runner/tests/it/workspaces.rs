@@ -93,9 +93,22 @@ async fn a_workspace_that_was_restored_from_an_older_copy_is_rejected() {
     copy("backup/.", "runner/workspaces");
     assert_refused(&run(&node, &link, 4, after(&[1, 2]), None, "true").await, "older snapshot");
     let for_cleanup = Workspace { is_for_cleanup: true, ..after(&[1, 2]) };
-    let script = r#"test ! -e data -a ! -e "$TASKD_WORKSPACE""#;
-    assert_eq!(run(&node, &link, 5, for_cleanup, None, script).await, SUCCESS);
-    assert_eq!(run(&node, &link, 6, after(&[1]), None, "grep old data").await, SUCCESS);
+    let script = r#"test ! -e data -a ! -e "$TASKD_WORKSPACE" && mkdir -p "$TASKD_WORKSPACE/new""#;
+    for n in [5, 6] {
+        assert_eq!(run(&node, &link, n, for_cleanup.clone(), None, script).await, SUCCESS);
+    }
+    assert_eq!(fs::read_dir(dir.path().join("runner/workspaces")).unwrap().count(), 2);
+    assert_eq!(run(&node, &link, 7, after(&[1]), None, "grep old data").await, SUCCESS);
+}
+
+#[tokio::test]
+async fn an_unusable_record_neither_replaces_a_failure_nor_hides_the_files_from_a_cleanup() {
+    let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
+    let node = Node::boot(options(dir.path(), &link, 1), &link).await;
+    let script = r#"touch data && rm "$TASKD_WORKSPACE.exits" && mkdir "$TASKD_WORKSPACE.exits" && exit 3"#;
+    assert_eq!(run(&node, &link, 1, workspace(1, false), None, script).await, AttemptEnd::Exited { code: 3 });
+    let for_cleanup = Workspace { is_for_cleanup: true, ..workspace(1, true) };
+    assert_eq!(run(&node, &link, 2, for_cleanup, None, r#"test -e "$TASKD_WORKSPACE/data""#).await, SUCCESS);
 }
 
 #[tokio::test]

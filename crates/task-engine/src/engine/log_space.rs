@@ -153,7 +153,7 @@ impl Engine {
     ///
     /// # Errors
     /// The queue is full.
-    pub(super) fn check_queue(&self, spec: &TaskSpec, count: usize) -> Result<(), ApiError> {
+    pub fn check_queue(&self, spec: &TaskSpec, count: usize) -> Result<(), ApiError> {
         let (open, max) = (self.db.open_len() as u64, self.settings.queue_tasks_max as u64);
         let allowance = || (max / QUEUE_RESERVE).saturating_sub(open.saturating_sub(max)) / ALLOWANCE;
         if open + count as u64 <= max

@@ -63,7 +63,20 @@ impl Engine {
             && schedule.is_newer_than(run.submitted_ms)
             && self.db.schedule(&origin.schedule).is_none()
             && is_related()
-            && !run_different_jobs([&schedule.spec.task, &run.spec], |name| Some(&self.jobs.get(name)?.0))
+            && !self.runs_other_job(&schedule.spec.task, run, |name| Some(&self.jobs.get(name)?.0))
+    }
+
+    /// Returns true if `spec` and `run` name existing jobs, and the steps of the former differ from both the current and the stored
+    /// definition of the latter.
+    fn runs_other_job<'a>(
+        &self,
+        spec: &TaskSpec,
+        run: &Task,
+        job: impl Fn(&JobName) -> Option<&'a Job>,
+    ) -> bool {
+        let [new, old] = [spec, &run.spec].map(|spec| spec.rules().job.as_ref().and_then(&job));
+        let Some((new, old)) = new.zip(old) else { return false };
+        new.steps != old.steps && self.definition(run.id()).is_none_or(|own| own.job.steps != new.steps)
     }
 
     /// Returns true if a removed schedule belonged to the cluster configuration.
@@ -161,7 +174,7 @@ impl Engine {
             let successors = planned.schedules.iter().filter(|(name, it)| {
                 limits_overlaps(&it.spec)
                     && self.db.schedule(name).is_none_or(|it| it.is_newer_than(oldest.submitted_ms))
-                    && !run_different_jobs([&it.spec.task, &oldest.spec], |name| planned.jobs.get(name))
+                    && !self.runs_other_job(&it.spec.task, oldest, |name| planned.jobs.get(name))
             });
             notes.push(note("schedule", name.as_str(), successors.map(|(name, _)| name.as_str()).collect()));
         }
@@ -186,12 +199,6 @@ impl Engine {
 /// Returns the name of the entry with the time at which a job was added. Older leaders ignore it, because no job has this name.
 pub(super) fn added_entry(job: &JobName) -> String {
     format!("added {job}")
-}
-
-/// Returns true if both tasks run existing jobs, and their steps differ.
-fn run_different_jobs<'a>(specs: [&TaskSpec; 2], job: impl Fn(&JobName) -> Option<&'a Job>) -> bool {
-    let [one, other] = specs.map(|spec| spec.rules().job.as_ref().and_then(&job));
-    one.zip(other).is_some_and(|(one, other)| one.steps != other.steps)
 }
 
 fn limits_overlaps(spec: &ScheduleSpec) -> bool {

@@ -34,7 +34,12 @@ fn a_backfill_that_fills_a_quota_leaves_regular_runs_all_of_it() {
         leader.pass(1_000);
         assert_eq!(leader.core().db().used("exec").queued, 2);
 
-        config.schedules.insert("regular".parse().unwrap(), planned(regular, false));
+        let mut schedule = planned(regular, false);
+        if regular.rules().job.is_some() {
+            // The items of a single run fill the quota.
+            schedule.spec.overlap = Overlap::Forbid;
+        }
+        config.schedules.insert("regular".parse().unwrap(), schedule);
         leader.configure(config);
         leader.pass(5_000);
         assert_eq!(leader.core().db().used("exec").queued, 4, "{} {}", past.kind, regular.kind);

@@ -189,11 +189,15 @@ fn a_removed_schedule_does_not_delay_the_schedule_of_another_job() {
     };
     let mut copied = jobs(&["j"]);
     copied.jobs.insert("k".parse().unwrap(), copied.jobs.values().next().unwrap().clone());
+    // The steps of j move to k, and j gets new ones.
+    let mut moved = copied.clone();
+    moved.jobs.values_mut().next().unwrap().steps[0].task = command(&["edited"]);
     for (mut planned, job, is_rename) in [
         (jobs(&["j", "k"]), "k", false),
         (jobs(&["j", "k"]), "j", true),
         (jobs(&["k"]), "k", true),
         (copied, "k", true),
+        (moved, "k", true),
     ] {
         planned.jobs.values_mut().for_each(|job| job.concurrency = None);
         let mut leader = Leader::new(scheduled(jobs(&["j"]), "s", "j"));

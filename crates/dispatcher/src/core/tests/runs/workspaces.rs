@@ -3,10 +3,10 @@
 use proto::TaskId;
 use proto::job::{Job, JobStep, Resume, Workspace, WorkspaceId, WorkspaceState};
 use proto::task::Condition::Success;
-use proto::task::TaskState;
+use proto::task::{AttemptEnd, Dependency, TaskState};
 
 use super::cleanups::begin;
-use super::fixture::{Leader, call, step, valid_job, workload};
+use super::fixture::{Leader, call, cleanup, command, step, valid_job, workload};
 use super::nodes::{on_all_nodes, set_absent};
 
 fn etl() -> Job {
@@ -132,4 +132,38 @@ fn a_definition_that_excludes_the_node_of_the_workspace_has_to_start_over() {
     assert!(error.message.contains("no longer runs on n0"), "{error}");
     leader.resume(run, &Resume { start_over: true, ..options });
     assert_eq!(leader.node_of("extract"), "n1");
+}
+
+#[test]
+fn neither_a_failure_nor_a_cleanup_is_expected_in_the_record() {
+    let steps = vec![
+        step("stop", &[]),
+        JobStep { allow_failure: Some(Default::default()), ..step("copy", &[("stop", Success)]) },
+        cleanup("start", "stop"),
+        step("verify", &[("start", Success), ("copy", Success)]),
+    ];
+    let (mut leader, _) = begin(Job { workspace_bytes: Some(1 << 20), ..valid_job(steps) });
+    let stop = leader.running()["stop"];
+    for (name, code) in [("stop", 0), ("copy", 1), ("start", 0)] {
+        leader.exit(name, code, None);
+    }
+    assert_eq!(workspace(&leader, "verify").unwrap().exited, [stop]);
+}
+
+#[test]
+fn advice_to_start_over_replaces_only_the_hint_of_a_plain_retry() {
+    for has_dependent in [false, true] {
+        let (mut leader, run) = begin(etl());
+        if has_dependent {
+            let mut spec = command(&["true"]);
+            spec.rules.get_or_insert_default().after.push(Dependency { task: run, on: Success });
+            leader.submit(spec);
+        }
+        let message = "the workspace is lost; use taskd job resume --start-over".to_owned();
+        leader.report(leader.running()["extract"], AttemptEnd::Refused { message }, None);
+        leader.settle();
+        let why = leader.cluster.core.why(leader.cluster.now(), leader.task(run), false);
+        assert!(why.reason.contains("--start-over"), "{}", why.reason);
+        assert_eq!(why.remedy, has_dependent.then(|| format!("taskd task retry --with-dependents {run}")));
+    }
 }
