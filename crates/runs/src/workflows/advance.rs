@@ -4,7 +4,7 @@ use proto::TaskId;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Control, Engine, Now};
-use task_store::{Owner, RunRecord, record_bytes};
+use task_store::{Account, Owner, RunRecord, record_bytes};
 
 use super::ending::Conclusion;
 use super::history::History;
@@ -28,7 +28,7 @@ const WARNINGS_MAX: usize = 1_000;
 struct Turn<'a> {
     now: Now,
     position: Position,
-    kind: &'a str,
+    account: Account,
     stage: Stage,
     room: &'a mut u64,
     work: &'a mut usize,
@@ -51,16 +51,16 @@ impl Runs {
     ) {
         let id = position.1;
         let Some(run) = engine.db().get(id) else { return };
-        let kind = run.spec.kind.clone();
+        let account = Account::in_log(&run.spec);
         let Some((action, stage)) = self.prepare_action(engine, id) else { return };
         let Some(mut workflow) = self.workflows.active.remove(&id) else { return };
         *work = work.saturating_sub(HISTORY_WORK * (1 + workflow.slack));
         let left = workflow.parked.take();
         left.iter().for_each(|(lane, stage)| self.workflows.throttle.unpark(lane, *stage, position));
-        let turn = &mut Turn { now, position, kind: &kind, stage, room, work };
+        let turn = &mut Turn { now, position, account, stage, room, work };
         let parked = if let Action::Finish(conclusion) = action {
             finish(engine, now, id, *workflow, *conclusion);
-            self.due.extend(self.workflows.throttle.return_pass(&kind, id));
+            self.due.extend(self.workflows.throttle.return_pass(account, id));
             None
         } else {
             match self.perform(engine, turn, action) {
@@ -181,7 +181,7 @@ impl Runs {
 
     fn wait(&mut self, engine: &Engine, turn: &Turn<'_>, awaited: Awaited) -> Awaited {
         if awaited.tasks.iter().filter_map(|id| engine.db().get(*id)).all(|task| task.gate().is_some()) {
-            self.due.extend(self.workflows.throttle.suspend_pass(turn.now.at, turn.kind, turn.position.1));
+            self.due.extend(self.workflows.throttle.suspend_pass(turn.now.at, turn.account, turn.position.1));
         }
         awaited
     }
@@ -206,9 +206,9 @@ impl Runs {
         let must_wait = turn.stage.is_none() && engine.defers_workflow(&spec);
         let throttle = &mut self.workflows.throttle;
         let mut take_pass =
-            || throttle.take_pass(turn.now.at, turn.kind, id, turn.stage, engine.is_overgrown(&spec));
+            || throttle.take_pass(turn.now.at, turn.account, id, turn.stage, engine.is_overgrown(&spec));
         if !is_needed && (must_wait || left.is_none() && !take_pass()) {
-            return Err(Lane::Space(turn.kind.to_owned()));
+            return Err(Lane::Space(turn.account));
         }
         *turn.room = left.unwrap_or(turn.room.saturating_sub(bytes));
         *turn.work = turn.work.saturating_sub(1);

@@ -1,11 +1,11 @@
 //! Limits the workflows that create tasks while the log or the queue is full.
 //!
-//! An admitted workflow must be able to finish, but the tasks of all admitted ones may not fit. So a few workflows of each kind get
+//! An admitted workflow must be able to finish, but the tasks of all admitted ones may not fit. So a few workflows of each account get
 //! a *pass*, with which they exceed the limits, and the others wait in a *lane*. Those that are furthest come first, because only
 //! finishing frees their space.
 //!
-//! A pass becomes *idle* while its workflow waits, and any other workflow can then take it. If all of them went on to wait, the log
-//! would grow without a bound. So once a kind is [overgrown](task_engine::Engine::is_overgrown), an idle pass goes only to a workflow
+//! A pass becomes *idle* while its workflow waits, and any other workflow can then take it. If all of them then waited, the log
+//! would grow without a bound. So once an account is [overgrown](task_engine::Engine::is_overgrown), an idle pass goes only to a workflow
 //! that is further than its holder.
 
 use std::cmp::Reverse;
@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use clock::Instant;
 use proto::TaskId;
+use task_store::Account;
 
 use crate::Position;
 
-/// Number of passes for each kind.
+/// Number of passes for each account.
 const PASSES_MAX: usize = 64;
 
 /// Time after which an unused pass becomes idle, so that slow or stuck steps do not block other workflows.
@@ -32,8 +33,8 @@ pub(super) type Stage = Option<usize>;
 /// The resource that a workflow waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    /// Space in the log and the queue, or a pass for workflows of this kind.
-    Space(String),
+    /// Space in the log and the queue, or a pass for workflows of this account.
+    Space(Account),
     /// The quota of this kind of step. The flag is true if the payload exceeds the whole quota, so that it must not block others.
     Quota(String, bool),
 }
@@ -47,8 +48,8 @@ struct Pass {
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The passes of each kind, by their holders.
-    passes: BTreeMap<String, BTreeMap<TaskId, Pass>>,
+    /// The passes of each account, by their holders.
+    passes: BTreeMap<Account, BTreeMap<TaskId, Pass>>,
     lanes: BTreeMap<Lane, BTreeSet<(Reverse<Stage>, Position)>>,
 }
 
@@ -57,12 +58,12 @@ impl Throttle {
     pub(super) fn take_pass(
         &mut self,
         now: Instant,
-        kind: &str,
+        account: Account,
         id: TaskId,
         stage: Stage,
         is_overgrown: bool,
     ) -> bool {
-        let passes = self.passes.entry(kind.to_owned()).or_default();
+        let passes = self.passes.entry(account).or_default();
         if passes.len() >= PASSES_MAX && !passes.contains_key(&id) {
             let idle = passes.iter().filter(|(_, pass)| pass.idle_from <= now);
             match idle.min_by_key(|(_, pass)| pass.stage) {
@@ -75,15 +76,15 @@ impl Throttle {
     }
 
     /// Makes the pass of a workflow idle, if it has one. Returns the workflow that is next in line for it.
-    pub(super) fn suspend_pass(&mut self, now: Instant, kind: &str, id: TaskId) -> Option<Position> {
-        self.passes.get_mut(kind)?.get_mut(&id).filter(|pass| now < pass.idle_from)?.idle_from = now;
-        self.first(&Lane::Space(kind.to_owned()))
+    pub(super) fn suspend_pass(&mut self, now: Instant, account: Account, id: TaskId) -> Option<Position> {
+        self.passes.get_mut(&account)?.get_mut(&id).filter(|pass| now < pass.idle_from)?.idle_from = now;
+        self.first(&Lane::Space(account))
     }
 
     /// Releases the pass of a finished workflow, if it has one. Returns the workflow that can take it.
-    pub(super) fn return_pass(&mut self, kind: &str, id: TaskId) -> Option<Position> {
-        self.passes.get_mut(kind)?.remove(&id)?;
-        self.first(&Lane::Space(kind.to_owned()))
+    pub(super) fn return_pass(&mut self, account: Account, id: TaskId) -> Option<Position> {
+        self.passes.get_mut(&account)?.remove(&id)?;
+        self.first(&Lane::Space(account))
     }
 
     pub(super) fn park(&mut self, lane: Lane, stage: Stage, position: Position) {
@@ -116,24 +117,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overgrown_kind_passes_idle_passes_only_forward_until_they_expire() {
+    fn an_overgrown_account_gives_idle_passes_only_to_further_workflows() {
         let (mut throttle, start) = (Throttle::default(), Instant::default());
+        let shop = Account::named("shop");
         let id = |number: usize| TaskId::from_u128(number as u128);
         for number in 0..PASSES_MAX {
-            assert!(throttle.take_pass(start, "k", id(number), Some(2), true));
+            assert!(throttle.take_pass(start, shop, id(number), Some(2), true));
         }
-        assert!(!throttle.take_pass(start, "k", id(100), Some(9), false));
-        assert!(throttle.take_pass(start, "other", id(100), None, true));
+        assert!(!throttle.take_pass(start, shop, id(100), Some(9), false));
+        assert!(throttle.take_pass(start, Account::named("other"), id(100), None, true));
 
         let idle = start + IDLE_AFTER;
-        assert!(!throttle.take_pass(idle, "k", id(101), Some(2), true));
-        assert!(throttle.take_pass(idle, "k", id(102), Some(3), true));
-        assert!(throttle.take_pass(idle, "k", id(103), Some(1), false));
+        assert!(!throttle.take_pass(idle, shop, id(101), Some(2), true));
+        assert!(throttle.take_pass(idle, shop, id(102), Some(3), true));
+        assert!(throttle.take_pass(idle, shop, id(103), Some(1), false));
 
-        throttle.return_pass("k", id(102));
-        assert!(throttle.take_pass(idle, "k", id(104), Some(0), true));
-        assert!(!throttle.take_pass(idle, "k", id(105), Some(0), true));
+        throttle.return_pass(shop, id(102));
+        assert!(throttle.take_pass(idle, shop, id(104), Some(0), true));
+        assert!(!throttle.take_pass(idle, shop, id(105), Some(0), true));
         assert_eq!(throttle.scan(idle + IDLE_MAX).count(), 0);
-        assert!(throttle.take_pass(idle + IDLE_MAX, "k", id(105), Some(0), true));
+        assert!(throttle.take_pass(idle + IDLE_MAX, shop, id(105), Some(0), true));
     }
 }

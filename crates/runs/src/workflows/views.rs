@@ -69,12 +69,12 @@ pub(crate) fn why(
 ) -> Option<Reason> {
     let (workflow, history) = (workflows.active.get(&run.id())?, History::load(engine, run)?);
     if let Some(decider) = suspending(&history) {
-        let remedy = if is_declined(decider) {
-            "deploy the version of the code that started the workflow, or a later one"
+        let hint = if is_declined(decider) {
+            "start workers with the version of the code that began the workflow, or a later one"
         } else {
             "correct the code and restart the workers"
         };
-        let hint = format!("{remedy}; see taskd task show {}", decider.id());
+        let hint = format!("{hint}; see taskd task show {}", decider.id());
         return Some((suspension(decider), Some(hint)));
     }
     let lead = match ending(engine, &history) {
@@ -124,7 +124,7 @@ pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
     engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
         let subject = if count == 1 { "workflow" } else { "workflows" };
         let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
-        let cause = if is_declined(decider) { "workers lack the necessary code" } else { "code fails" };
+        let cause = if is_declined(decider) { "workers decline the next decision" } else { "code fails" };
         let hint = format!("see taskd task why {}", decider.step_of()?.run);
         Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
     })

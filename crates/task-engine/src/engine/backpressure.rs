@@ -72,6 +72,9 @@ impl Engine {
         let space =
             self.space().filter(|_| !task.is_cleanup() && !self.backpressure.unheld.contains(&task.id()))?;
         let own = || Account::in_log(&task.spec);
+        if task.is_decision() && self.is_overgrown(&task.spec) {
+            return Some((Cause::Results, own()));
+        }
         if space.used > space.budget
             && task.attempt_count == 0
             && space.is_exceeded_by(self.db.balance(own()).retrying_bytes)

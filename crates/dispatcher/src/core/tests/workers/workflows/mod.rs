@@ -265,7 +265,7 @@ fn a_workflow_is_suspended_while_its_workers_have_older_code_or_an_older_sdk() {
         let [notice] = &core.notices().notices_of("ops")[..] else { panic!("one notice") };
         assert!(notice.reason.starts_with("1 workflow is suspended"), "{notice:?}");
         let problems = core.stalled_work(shop.leader.now()).unwrap().worker_problems;
-        assert!(problems[0].problem.ends_with("its workers lack the necessary code"), "{problems:?}");
+        assert!(problems[0].problem.ends_with("its workers decline the next decision"), "{problems:?}");
         let cause = if supports_workflows { "declined" } else { "SDK does not support workflows" };
         assert!(shop.leader.why(id).contains(cause), "{}", shop.leader.why(id));
         assert_eq!(shop.task(id).progress().unwrap().message.as_deref(), Some("0 of 0 steps; suspended"));
