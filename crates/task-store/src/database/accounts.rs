@@ -197,7 +197,7 @@ impl Database {
             _ if is_retrying(task) => Use::Retrying(growth),
             _ => Use::Open,
         };
-        let Some(task) = self.tasks.get_to_charge(id.as_u128()) else { return };
+        let Some(task) = self.tasks.get_for_bookkeeping(id.as_u128()) else { return };
         self.accounts.set(task, Charge { record_bytes, bytes, usage });
         if task.has_lost_result() && task.acknowledged.is_none() {
             self.accounts.lost_results.insert(id);

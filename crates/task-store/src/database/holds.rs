@@ -77,7 +77,7 @@ impl Database {
     /// Retains a task for at least `span` from now, because a client uses it.
     pub fn hold(&mut self, id: TaskId, span: Duration) {
         let until_ms = self.wall_ms().saturating_add(millis(span));
-        if let Some(task) = self.tasks.get_mut(id.as_u128()) {
+        if let Some(task) = self.tasks.get_for_bookkeeping(id.as_u128()) {
             task.held_until_ms = task.held_until_ms.max(until_ms);
         }
     }

@@ -85,7 +85,7 @@ impl Database {
                 break;
             }
             visited += 1;
-            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
+            let Some(task) = &self.tasks.peek(id.as_u128()) else { continue };
             if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
                 break;
             }
@@ -119,7 +119,7 @@ impl Database {
                 return last;
             }
             last = Some(place);
-            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
+            let Some(task) = &self.tasks.peek(id.as_u128()) else { continue };
             if !by_end && too_old.is_some_and(|limit| task.submitted_ms < limit) {
                 return None;
             }

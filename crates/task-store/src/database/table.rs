@@ -1,8 +1,9 @@
 //! The tasks by ID. In a large backlog, waiting worker tasks are *packed*: they exist only as their records, whose memory the log's
 //! index shares. A packed task is decoded when it is read, and packed again by a later sweep.
 //!
-//! **Invariant:** a slot retains a record only while the task equals it, apart from the charge.
+//! **Invariant:** a slot retains a record only while the task equals it, apart from the charge and the hold.
 
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
@@ -38,9 +39,18 @@ struct Slot {
 struct Packed {
     record: Bytes,
     charge: Charge,
+    held_until_ms: u64,
     /// The kind and the size of the payload, so that a new quota need not decode every task.
     kind: Arc<str>,
     payload_bytes: u64,
+}
+
+impl Packed {
+    fn decode(&self) -> Option<Task> {
+        let mut task = record::decode_task(&self.record)?;
+        (task.charge, task.held_until_ms) = (self.charge, self.held_until_ms);
+        Some(task)
+    }
 }
 
 impl Slot {
@@ -48,9 +58,7 @@ impl Slot {
         if let Some(task) = self.task.get() {
             return Some(task);
         }
-        let packed = self.packed.as_ref()?;
-        let mut task = record::decode_task(&packed.record)?;
-        task.charge = packed.charge;
+        let task = self.packed.as_ref()?.decode()?;
         Some(self.task.get_or_init(|| Box::new(task)))
     }
 
@@ -58,7 +66,8 @@ impl Slot {
         if let Some(packed) = &mut self.packed
             && let Some(task) = self.task.take()
         {
-            packed.charge = task.charge;
+            (packed.charge, packed.held_until_ms) = (task.charge, task.held_until_ms);
+            debug_assert_eq!(packed.decode().as_ref(), Some(&*task));
         }
     }
 }
@@ -73,7 +82,6 @@ fn can_be_packed(task: &Task) -> bool {
         && task.spec.origin.is_none()
         && task.spec.rules().warn_after_ms.is_none()
         && task.progress.is_none()
-        && task.held_until_ms == 0
 }
 
 impl Table {
@@ -86,6 +94,15 @@ impl Table {
         self.slots.get(key)?.get()
     }
 
+    /// Returns a task without retaining its decoded form, for searches.
+    pub(super) fn peek(&self, key: u128) -> Option<Cow<'_, Task>> {
+        let slot = self.slots.get(key)?;
+        match slot.task.get() {
+            Some(task) => Some(Cow::Borrowed(task)),
+            None => slot.packed.as_ref()?.decode().map(Cow::Owned),
+        }
+    }
+
     pub(super) fn get_mut(&mut self, key: u128) -> Option<&mut Task> {
         let slot = self.slots.get_mut(key)?;
         slot.get()?;
@@ -93,8 +110,8 @@ impl Table {
         slot.task.get_mut().map(|task| &mut **task)
     }
 
-    /// Returns a task of which the caller changes only the charge.
-    pub(super) fn get_to_charge(&mut self, key: u128) -> Option<&mut Task> {
+    /// Returns a task of which the caller changes only the charge or the hold.
+    pub(super) fn get_for_bookkeeping(&mut self, key: u128) -> Option<&mut Task> {
         let slot = self.slots.get_mut(key)?;
         slot.get()?;
         slot.task.get_mut().map(|task| &mut **task)
@@ -135,9 +152,13 @@ impl Table {
         if *self.last_kind != task.spec.kind {
             self.last_kind = task.spec.kind.as_str().into();
         }
-        let (record, kind) = (record.clone(), Arc::clone(&self.last_kind));
-        slot.packed =
-            Some(Box::new(Packed { record, charge: task.charge, kind, payload_bytes: weigh(task).bytes }));
+        slot.packed = Some(Box::new(Packed {
+            record: record.clone(),
+            charge: task.charge,
+            held_until_ms: task.held_until_ms,
+            kind: Arc::clone(&self.last_kind),
+            payload_bytes: weigh(task).bytes,
+        }));
     }
 
     /// Packs a task whose record is retained.
@@ -212,10 +233,10 @@ mod tests {
         db.take_changes();
         db.change(id(0), |task| task.isolated = true);
         db.hold(id(1), crate::WAITER);
-        assert_eq!(sweep(&mut db), 2);
-        db.change(id(1), |_| ());
-        db.take_changes();
         assert_eq!(sweep(&mut db), 1);
+        db.take_changes();
+        assert_eq!(db.list(&Default::default()).unwrap().tasks.len(), 1_000);
+        assert_eq!(db.tasks.unpacked().count(), 0);
         assert!(db.get(id(0)).unwrap().isolated && db.get(id(1)).unwrap().held_until_ms > 0);
     }
 
