@@ -1,10 +1,5 @@
 //! Cancels runs of the job suite's maintenance jobs, or lets them time out, and checks that each setup is undone or reported.
 
-#[expect(clippy::duplicate_mod, reason = "the checker is private to the job suite")]
-#[cfg_attr(not(test), expect(dead_code, reason = "only the job suite requires every category"))]
-#[path = "../tasks/pipelines/maintenance/check.rs"]
-mod check;
-
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -19,6 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::checks::{Counts, complete_lines};
 use super::loads::Loads;
 use super::sdks::{CURRENT, Sdks};
+use crate::tasks::pipelines::maintenance::check;
 use crate::tasks::pipelines::query;
 
 pub(super) const JOBS: [&str; 3] = ["backup", "rolling", "fleet"];

@@ -4,7 +4,7 @@
 //! The jobs of [`maintenance`] run in the same cluster.
 
 pub(crate) mod check;
-mod maintenance;
+pub(crate) mod maintenance;
 pub(crate) mod receiver;
 
 use std::collections::{BTreeMap, BTreeSet};

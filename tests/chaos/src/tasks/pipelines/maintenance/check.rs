@@ -125,7 +125,7 @@ struct Run<'a> {
 type Violation = (&'static str, String);
 
 /// Checks a history. `notices` are the messages that a notification target has accepted.
-pub(super) fn check(history: &str, notices: &str) -> Report {
+pub(crate) fn check(history: &str, notices: &str) -> Report {
     let (mut report, mut runs) = (Report::default(), BTreeMap::<&str, Run<'_>>::new());
     for (place, line) in history.lines().enumerate() {
         let words: Vec<_> = line.splitn(6, ' ').collect();

@@ -3,7 +3,7 @@
 //! `jobs.toml` defines the jobs. Their commands and handlers write one history together with the [operators](operator), and
 //! [`check`] evaluates it.
 
-mod check;
+pub(crate) mod check;
 mod operator;
 
 use std::fs::{self, File};
