@@ -12,6 +12,7 @@ import pg from "pg";
 import superjson from "superjson";
 import { App, chain, group, type Handle, Outbox, type Testing } from "taskd-worker";
 
+import { Ledger } from "../dist/worker/ledger.js";
 import { checkChainCancellation, checkReminder, itRunsTasks } from "./shared.js";
 import { add, app, echo, poll, reindex, sum } from "./shop.js";
 import { pathOf } from "./support.js";
@@ -196,6 +197,16 @@ it("drops log messages while stderr is not read", { timeout: 120_000 }, async (t
   t.after(() => child.kill());
   const backlog = Number(await text(child.stdout));
   assert.ok(backlog > 0 && backlog < 1_100_000, `${backlog} bytes are waiting`);
+});
+
+it("repeats the reports of a request that no leader has stored", () => {
+  const ledger = new Ledger();
+  ledger.accept("a.1", { task: "a", number: 1 });
+  ledger.report("a.1", { checkpoint: "7" });
+  ledger.confirm(ledger.statement(), [], true);
+  assert.equal(ledger.statement().reports.length, 1);
+  ledger.confirm(ledger.statement(), [], false);
+  assert.equal(ledger.statement().reports.length, 0);
 });
 
 for (const args of ["--help", "--version", "outbox schema"]) {

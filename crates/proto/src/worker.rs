@@ -230,7 +230,8 @@ pub struct TaskError {
 pub struct SyncResponse {
     /// The name under which the worker appears in attempts and in the list of workers.
     pub worker: String,
-    /// True if this is the current leader's first response to the session.
+    /// True if the worker must repeat its latest reports: this is the current leader's first response to the session, or a
+    /// renewal in failsafe mode.
     pub registered: bool,
     /// The time for which the worker may run attempts, in milliseconds from when it sent the request.
     pub lease_ms: u64,

@@ -117,14 +117,14 @@ export class Ledger {
   /** Applies the response to a statement. Returns false if the leader did not acknowledge all of its ends. */
   confirm({ reports, ends }: Statement, acknowledged: AttemptId[], isNewLeader: boolean): boolean {
     if (ends.length > 0 || this.#ends.size === 0) this.#shrinks = 0;
-    // A new leader does not have the progress that its predecessor kept in memory.
-    if (isNewLeader)
-      for (const [key, { report }] of this.#running)
-        if (Object.keys(report).length > 0) this.#unreported.add(key);
     // Entries that remain move to the back, so that they cannot starve the others.
     for (const [key, sent] of reports) {
       if (this.#unreported.delete(key) && this.#running.get(key) !== sent) this.#unreported.add(key);
     }
+    // A new leader lacks the progress that its predecessor kept in memory, and a node in failsafe mode stores no reports.
+    if (isNewLeader)
+      for (const [key, { report }] of this.#running)
+        if (Object.keys(report).length > 0) this.#unreported.add(key);
     for (const attempt of acknowledged) this.#ends.delete(attemptKey(attempt));
     let isComplete = true;
     for (const [key] of ends) if (this.#postpone(key)) isComplete = false;

@@ -114,6 +114,8 @@ impl ApiServer {
         (lease_ms > 0).then(|| SyncResponse {
             worker: worker.to_string(),
             lease_ms,
+            // No leader has stored the request's reports, so the worker has to repeat them.
+            registered: true,
             ..SyncResponse::default()
         })
     }

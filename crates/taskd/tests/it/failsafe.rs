@@ -149,7 +149,7 @@ async fn tasks_and_leases_survive_an_outage_longer_than_the_fence() {
     assert!(renewals <= begun.elapsed().as_millis() / 100, "{renewals} responses make a worker spin");
     assert!((1..=6_000).contains(&last["lease_ms"].as_u64().unwrap()), "{last}");
     let expected = json!({
-        "worker": assigned["worker"], "lease_ms": last["lease_ms"], "registered": false, "starts": [], "cancel": [],
+        "worker": assigned["worker"], "lease_ms": last["lease_ms"], "registered": true, "starts": [], "cancel": [],
         "acknowledged": [],
     });
     assert_eq!(last, expected);
