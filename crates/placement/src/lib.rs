@@ -1,4 +1,4 @@
-//! The order of waiting tasks and the choice of their nodes, without I/O.
+//! The order of waiting tasks, the conditions that they wait for, and the choice of their nodes, without I/O.
 //!
 //! ```text
 //!  task ─▶ Need ─▶ Queue ──peek──▶ Rates ─▶ Fleet::best ─▶ node or worker
@@ -17,6 +17,7 @@ mod queue;
 mod rates;
 mod requests;
 mod requirements;
+mod waiting;
 
 pub use self::backfill_usage::BackfillUsage;
 pub use self::fleet::Fleet;
@@ -35,3 +36,4 @@ pub use self::queue::{ClassId, Head, Next, Queue};
 pub use self::rates::{Delay, KEYS_MAX, Rates, queue_limit};
 pub use self::requests::{Batch, Query, QueryResponse, StartResult};
 pub use self::requirements::{asks_for_abilities, extract_requirements, lacks_requirements};
+pub use self::waiting::{Completion, Timer, Waiting};

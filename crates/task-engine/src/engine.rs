@@ -49,7 +49,9 @@ use attempts::{Attempts, Fence, Sent, Sessions, attempt_id};
 use clock::Instant;
 use coord::log::Change;
 use lifecycle::Progress;
-use placement::{Fleet, HookSlots, MemberInfo, Now, Queue, Rates, extract_requirements, lacks_requirements};
+use placement::{
+    Fleet, HookSlots, MemberInfo, Now, Queue, Rates, Waiting, extract_requirements, lacks_requirements,
+};
 use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::{Job, JobName};
@@ -62,7 +64,6 @@ use self::backpressure::Backpressure;
 use crate::effect::Effect;
 use crate::errors::Rejection;
 use crate::settings::Settings;
-use crate::waiting::Waiting;
 
 /// Number of heartbeat intervals after its last acknowledged heartbeat for which a runner counts as present.
 pub const FRESH_HEARTBEATS: u32 = 3;

@@ -52,7 +52,6 @@ mod engine;
 mod errors;
 mod incomplete;
 mod settings;
-mod waiting;
 
 pub use placement::Now;
 
@@ -80,4 +79,3 @@ pub use self::engine::{Engine, FRESH_HEARTBEATS};
 pub use self::errors::{Rejection, invalid, log_full, superseded};
 pub use self::incomplete::{InStart, InView, Incomplete};
 pub use self::settings::{OnFailure, Settings};
-pub use self::waiting::Waiting;

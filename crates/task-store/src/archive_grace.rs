@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use clock::Instant;
 use proto::status::LogStatus;
 
 /// Time without an archived batch after which the archive counts as unavailable.
@@ -14,33 +13,34 @@ const GRACE_MAX: Duration = Duration::from_secs(60);
 /// Divisor of the log's budget for the growth that is tolerated in a log that was already nearly full.
 const GROWTH: u64 = 16;
 
-/// The current burst: the time from which the backlog has exceeded its limit, until it has fallen to half of it.
+/// The current burst: the time from which the backlog has exceeded its limit, until it has fallen to half of it. Times are
+/// readings of a monotonic clock.
 #[derive(Debug, Default)]
 pub struct ArchiveGrace(Option<Burst>);
 
 #[derive(Debug)]
 struct Burst {
-    since: Instant,
-    archived_at: Instant,
+    since: Duration,
+    archived_at: Duration,
     log_bytes_max: u64,
 }
 
 impl ArchiveGrace {
     /// Records that a batch has been archived.
-    pub fn archived(&mut self, now: Instant) {
+    pub fn archived(&mut self, now: Duration) {
         self.0.iter_mut().for_each(|burst| burst.archived_at = now);
     }
 
     /// Returns true if retention should wait, given the size and the limit of the backlog.
-    pub fn applies(&mut self, now: Instant, bytes: u64, bytes_max: u64, log: &LogStatus) -> bool {
+    pub fn applies(&mut self, now: Duration, bytes: u64, bytes_max: u64, log: &LogStatus) -> bool {
         self.0.take_if(|_| bytes <= bytes_max / 2);
         if bytes <= bytes_max {
             return false;
         }
         let log_bytes_max = (log.live_bytes + log.budget_bytes / GROWTH).max(log.budget_bytes / 4 * 3);
         let burst = self.0.get_or_insert(Burst { since: now, archived_at: now, log_bytes_max });
-        now.since(burst.since) < GRACE_MAX
-            && now.since(burst.archived_at) < SILENCE_MAX
+        now.saturating_sub(burst.since) < GRACE_MAX
+            && now.saturating_sub(burst.archived_at) < SILENCE_MAX
             && log.live_bytes < burst.log_bytes_max
     }
 }
@@ -65,7 +65,7 @@ mod tests {
             (63, true, 700, 750, false),
         ];
         for (second, is_archived, bytes, live_bytes, expected) in rows {
-            let now = Instant::default() + Duration::from_secs(second);
+            let now = Duration::from_secs(second);
             if is_archived {
                 grace.archived(now);
             }

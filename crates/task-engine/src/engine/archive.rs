@@ -21,7 +21,12 @@ impl Engine {
     /// Decides whether the next purge waits for an archive whose backlog exceeds its limit.
     pub(super) fn review_archive_grace(&mut self, now: Now) {
         if let (Some(backlog), Some((log, _))) = (self.db.archive_backlog(), self.measured) {
-            let applies = self.archive_grace.applies(now.at, backlog.bytes, backlog.bytes_max, &log);
+            let applies = self.archive_grace.applies(
+                now.at.since(Default::default()),
+                backlog.bytes,
+                backlog.bytes_max,
+                &log,
+            );
             self.db.set_archive_has_grace(applies);
         }
     }
@@ -50,7 +55,7 @@ impl Engine {
     /// Records that a batch is in the archive, except for the `rejected` tasks, which become a gap.
     pub fn batch_archived(&mut self, now: Now, id: BatchId, rejected: &[TaskId]) {
         self.db.exclude_from_batch(id, rejected);
-        self.archive_grace.archived(now.at);
+        self.archive_grace.archived(now.at.since(Default::default()));
         self.db.confirm_batch(id);
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use attempts::retry::{self, FAULTS_MAX, Next};
 use attempts::{Budget, Open, Sent, attempt_id};
-use placement::Now;
+use placement::{Now, Timer};
 use proto::placing::NODE_LABEL;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
@@ -12,7 +12,7 @@ use rand::RngExt;
 use task_store::{EndCause, Spared, Task, Transition};
 
 use super::Engine;
-use crate::effect::{Effect, Timer};
+use crate::effect::Effect;
 
 /// Time for which a node gets no further task after it could not run one. Within that time it reports its fault itself.
 const HOLD_UNHEALTHY: Duration = Duration::from_secs(1);

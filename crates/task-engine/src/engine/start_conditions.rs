@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use placement::{Now, Place};
+use placement::{Completion, Now, Place};
 use proto::TaskId;
 use proto::task::{Condition, Dependency, TaskState};
 use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
-use crate::effect::Completion;
 
 /// Upper bound on the number of waiting tasks that are handled in one turn after other tasks have ended, so that requests do not wait
 /// for long.

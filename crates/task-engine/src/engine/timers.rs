@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use attempts::{Sent, attempt_id};
 use clock::Instant;
-use placement::{Need, Now, Share};
+use placement::{Need, Now, Share, Timer};
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId, level};
 use task_store::{TaskEvent, Transition};
 
 use super::Engine;
-use crate::effect::{Effect, Timer};
+use crate::effect::Effect;
 
 /// Upper bound on the number of finished tasks that are purged in one turn.
 const EXPIRE_MAX: usize = 2_048;

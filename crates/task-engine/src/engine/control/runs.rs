@@ -1,13 +1,12 @@
 //! Operations on runs: tasks that a controller starts and finishes, and that have no attempts.
 
 use clock::Instant;
-use placement::{Need, Now};
+use placement::{Need, Now, Timer};
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
 use task_store::{Account, TaskEvent, Transition};
 
 use super::Control;
-use crate::effect::Timer;
 
 /// The locks and the timeout of an active run. [`Control::finish_run`] releases them.
 #[derive(Debug)]

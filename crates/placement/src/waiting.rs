@@ -6,7 +6,32 @@ use clock::Instant;
 use proto::task::TaskState;
 use proto::{AttemptId, TaskId};
 
-use crate::effect::{Completion, Timer};
+/// The action of a timer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// The task's delay is over, so it can be queued, or the time of a gate has passed.
+    Due(TaskId),
+    /// The task has waited for as long as its queue timeout allows.
+    QueueDeadline(TaskId),
+    /// The attempt has exceeded its run timeout.
+    Overdue(AttemptId),
+    /// The run has exceeded its timeout.
+    RunTimeout(TaskId),
+    /// The deadline of a drain has come, so attempts that still run on the node are terminated. The number is the key of the node's
+    /// record.
+    Drained(u128),
+}
+
+/// An event for the waiting task `to`: the task `of`, on which it depends, has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Completion {
+    /// The waiting task.
+    pub to: TaskId,
+    /// The task that has ended.
+    pub of: TaskId,
+    /// Final state of the task that has ended; none if that task has been purged.
+    pub end: Option<TaskState>,
+}
 
 /// Everything that tasks can wait for besides a free slot, and all timers.
 #[derive(Debug, Default)]
@@ -30,13 +55,13 @@ pub struct Waiting {
 
 impl Waiting {
     /// Makes a task wait until the given time.
-    pub(crate) fn delay(&mut self, task: TaskId, at: Instant) {
+    pub fn delay(&mut self, task: TaskId, at: Instant) {
         self.delayed.insert(task, at);
         self.timers.insert((at, Timer::Due(task)));
     }
 
     /// Ends the pause of a task early. Returns false if the task was not in a pause.
-    pub(crate) fn end_delay(&mut self, task: TaskId) -> bool {
+    pub fn end_delay(&mut self, task: TaskId) -> bool {
         let Some(at) = self.delayed.remove(&task) else { return false };
         self.timers.remove(&(at, Timer::Due(task)));
         true
@@ -48,25 +73,26 @@ impl Waiting {
     }
 
     /// Sets the time at which a waiting task reaches its queue timeout.
-    pub(crate) fn set_queue_deadline(&mut self, task: TaskId, at: Instant) {
+    pub fn set_queue_deadline(&mut self, task: TaskId, at: Instant) {
         self.clear_queue_deadline(task);
         self.queue_deadlines.insert(task, at);
         self.timers.insert((at, Timer::QueueDeadline(task)));
     }
 
-    pub(crate) fn clear_queue_deadline(&mut self, task: TaskId) {
+    /// Removes the queue timeout of a task.
+    pub fn clear_queue_deadline(&mut self, task: TaskId) {
         if let Some(at) = self.queue_deadlines.remove(&task) {
             self.timers.remove(&(at, Timer::QueueDeadline(task)));
         }
     }
 
     /// Sets the time at which to check again whether any node can run the task.
-    pub(crate) fn recheck_placement(&mut self, task: TaskId, at: Instant) {
+    pub fn recheck_placement(&mut self, task: TaskId, at: Instant) {
         self.unplaceable.insert(task, at);
     }
 
     /// Returns up to `max` tasks for which it is time to check whether any node can run them.
-    pub(crate) fn take_unplaceable(&mut self, now: Instant, max: usize) -> Vec<TaskId> {
+    pub fn take_unplaceable(&mut self, now: Instant, max: usize) -> Vec<TaskId> {
         let due = self.unplaceable.iter().filter(|(_, at)| **at <= now).map(|(task, _)| *task);
         let due: Vec<_> = due.take(max).collect();
         for task in &due {
@@ -76,11 +102,12 @@ impl Waiting {
     }
 
     /// Makes the task `dependent` wait for the end of `task`.
-    pub(crate) fn add_dependent(&mut self, task: TaskId, dependent: TaskId) {
+    pub fn add_dependent(&mut self, task: TaskId, dependent: TaskId) {
         self.dependents.entry(task).or_default().insert(dependent);
     }
 
-    pub(crate) fn remove_dependent(&mut self, task: TaskId, dependent: TaskId) {
+    /// Undoes [`add_dependent`](Self::add_dependent).
+    pub fn remove_dependent(&mut self, task: TaskId, dependent: TaskId) {
         if let Some(waiting) = self.dependents.get_mut(&task) {
             waiting.remove(&dependent);
             if waiting.is_empty() {
@@ -90,29 +117,33 @@ impl Waiting {
     }
 
     /// Queues the event that a task has ended for all tasks that wait for it.
-    pub(crate) fn completed(&mut self, of: TaskId, end: TaskState) {
+    pub fn completed(&mut self, of: TaskId, end: TaskState) {
         let dependents = self.dependents.remove(&of).unwrap_or_default();
         self.completions.extend(dependents.into_iter().map(|to| Completion { to, of, end: Some(end) }));
     }
 
-    pub(crate) fn push_completion(&mut self, completion: Completion) {
+    /// Queues a completion.
+    pub fn push_completion(&mut self, completion: Completion) {
         self.completions.push_back(completion);
     }
 
-    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
+    /// Removes and returns the oldest completion.
+    pub fn next_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
-    pub(crate) fn has_completions(&self) -> bool {
+    /// Returns true if a completion is queued.
+    pub fn has_completions(&self) -> bool {
         !self.completions.is_empty()
     }
 
     /// Makes an attempt hold the lock or limit `key`.
-    pub(crate) fn hold(&mut self, key: &str, attempt: AttemptId) {
+    pub fn hold(&mut self, key: &str, attempt: AttemptId) {
         self.holders.entry(key.to_owned()).or_default().insert(attempt);
     }
 
-    pub(crate) fn release(&mut self, key: &str, attempt: AttemptId) {
+    /// Undoes [`hold`](Self::hold).
+    pub fn release(&mut self, key: &str, attempt: AttemptId) {
         if let Some(holders) = self.holders.get_mut(key) {
             holders.remove(&attempt);
             if holders.is_empty() {
@@ -128,7 +159,7 @@ impl Waiting {
     }
 
     /// Sets the time at which attempts on a drained node are terminated; none clears it. `key` is the key of the node's record.
-    pub(crate) fn set_drain_deadline(&mut self, key: u128, at: Option<Instant>) {
+    pub fn set_drain_deadline(&mut self, key: u128, at: Option<Instant>) {
         if let Some(before) = self.drain_deadlines.remove(&key) {
             self.timers.remove(&(before, Timer::Drained(key)));
         }
@@ -138,11 +169,13 @@ impl Waiting {
         }
     }
 
-    pub(crate) fn set_timer(&mut self, at: Instant, timer: Timer) {
+    /// Adds a timer.
+    pub fn set_timer(&mut self, at: Instant, timer: Timer) {
         self.timers.insert((at, timer));
     }
 
-    pub(crate) fn clear_timer(&mut self, at: Instant, timer: Timer) {
+    /// Removes a timer.
+    pub fn clear_timer(&mut self, at: Instant, timer: Timer) {
         self.timers.remove(&(at, timer));
     }
 
@@ -152,7 +185,7 @@ impl Waiting {
     }
 
     /// Removes and returns the next timer whose time has come.
-    pub(crate) fn next_due(&mut self, now: Instant) -> Option<Timer> {
+    pub fn next_due(&mut self, now: Instant) -> Option<Timer> {
         if !self.is_due(now) {
             return None;
         }
