@@ -264,6 +264,26 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
     }
 
 
+def test_unconfirmed_rows_within_the_retention_of_ids(
+    stack: contextlib.ExitStack, ledger: Ledger, node: Node
+) -> None:
+    def retain_an_hour(body: bytes) -> bytes:
+        """Stands for a cluster that is older than the rows."""
+        response = json.loads(body)
+        if "retained_ms" in response:
+            response["retained_ms"] += 3_600_000
+        return json.dumps(response).encode()
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    proxy.rewrite = retain_an_hour
+    recent, old = (ledger.add("once", on_lost="fail") for _ in range(2))
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '6 min' WHERE id = %s", recent)
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 h' WHERE id = %s", old)
+    ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.wait_for(sent=1, invalid=1)
+    assert [task["id"] for task in tasks(node, f"{ledger.app}.note")] == [recent]
+
+
 def test_unconfirmed_row_whose_task_is_only_in_the_archive(
     stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger
 ) -> None:

@@ -245,6 +245,10 @@ pub struct SyncResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(nullable = false))]
     pub backlog: Option<BTreeMap<String, u64>>,
+    /// A duration in milliseconds such that the cluster knows the ID of every task that has finished within it. Set only for relays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(nullable = false))]
+    pub retained_ms: Option<u64>,
 }
 
 /// An attempt that a worker has to start.

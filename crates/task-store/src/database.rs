@@ -8,6 +8,7 @@ mod events;
 mod failures;
 mod finished;
 mod holds;
+mod horizon;
 mod last_results;
 mod learn;
 mod listing;

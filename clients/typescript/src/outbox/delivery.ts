@@ -16,6 +16,8 @@ const BATCH_BYTES_MIN = 16 * 1024;
  * number within this time.
  */
 const DOUBT_MS = 5 * 60_000;
+/** Covers the time from a claim to its submission, and the drift between the database and the leader. */
+const MARGIN_MS = 60_000;
 
 const IN_DOUBT =
   "an earlier submission was not confirmed, and the cluster may have purged its task since then";
@@ -35,6 +37,8 @@ interface Hooks {
   check(): Promise<void>;
   /** Returns true if the cluster confirms that the token may submit the kind. */
   isGranted(kind: string): Promise<boolean>;
+  /** Returns a time such that the cluster still knows every task that has finished within it. */
+  retainedMs(): Promise<number>;
 }
 
 interface Task {
@@ -110,6 +114,9 @@ export class Delivery {
     // The archive knows tasks whose IDs the leader has purged, and would accept again.
     const finished = new Set(old.filter((id) => found.has(id) && !inDoubt.has(id)));
     await this.#table.markSent(Object.fromEntries(Array.from(finished, (id) => [id, id])));
+    // This must follow the lookup, because the cluster keeps purging.
+    const retainedMs = inDoubt.size > 0 && this.#hooks ? await this.#hooks.retainedMs() : 0;
+    for (const { id, doubt_ms } of rows) if (doubt_ms + MARGIN_MS < retainedMs) inDoubt.delete(id);
     const tasks: Task[] = [];
     const errors: [string, string][] = [];
     for (const row of rows.filter(({ id }) => !finished.has(id))) {

@@ -52,6 +52,11 @@ interface Queue {
   rejection?: Rejection | undefined;
 }
 
+interface RelayResponse {
+  backlog?: Record<string, number>;
+  retained_ms?: number;
+}
+
 export class Relay {
   readonly #table: Table;
   readonly #connection: Connection;
@@ -85,6 +90,7 @@ export class Relay {
     this.#delivery = new Delivery(table, this.#connection, log, {
       check: () => this.#holdLease(),
       isGranted: async (kind) => (await this.#sync([kind]))?.has(kind) ?? false,
+      retainedMs: async () => (await this.#exchange([]))?.retained_ms ?? 0,
     });
     this.#window = window;
     this.#name = name;
@@ -290,12 +296,14 @@ export class Relay {
 
   /** Reports to the cluster. Returns the backlog of the permitted `kinds`, if the cluster provides it. */
   async #sync(kinds: string[]): Promise<Map<string, number> | undefined> {
+    const response = await this.#exchange(kinds);
+    return response?.backlog && new Map(Object.entries(response.backlog));
+  }
+
+  #exchange(kinds: string[]): Promise<RelayResponse | undefined> {
     this.#reportAt = performance.now() + REPORT_MS;
     // Release 0.3 rejects a session without a work grant.
-    const response = await this.#connection
-      .call<{ backlog?: Record<string, number> }>(this.#syncRequest(kinds, false))
-      .catch(ignoring(400, 403));
-    return response?.backlog && new Map(Object.entries(response.backlog));
+    return this.#connection.call<RelayResponse>(this.#syncRequest(kinds, false)).catch(ignoring(400, 403));
   }
 
   async #backlogsOfOldCluster(kinds: string[]): Promise<Map<string, number>> {

@@ -62,6 +62,8 @@ pub(super) struct Purged {
     seen: BTreeSet<TaskState>,
     /// Changed or deleted pages, with their revisions.
     dirty: BTreeMap<u64, u64>,
+    /// The latest time at which a recently forgotten task had finished, in Unix milliseconds.
+    pub(super) forgotten_ms: u64,
 }
 
 impl Purged {
@@ -212,8 +214,9 @@ impl Purged {
     /// Expires a page, and removes the states from it that are not needed.
     fn shrink(&mut self, number: u64) {
         self.unindex(number);
-        let Self { pages, states, needed, .. } = self;
+        let Self { pages, states, needed, forgotten_ms, .. } = self;
         let Some(page) = pages.get_mut(&number) else { return };
+        *forgotten_ms = page.finished_ms.max(*forgotten_ms);
         let before = page.tasks.len();
         page.tasks.retain(|id| {
             let key = id.as_u128();

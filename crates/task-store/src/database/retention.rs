@@ -141,6 +141,7 @@ impl Database {
         skipped.into_iter().for_each(|end| self.finished.pass_on(end));
         self.save_gap();
         self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
+        self.save_horizon();
         let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
         for _ in 0..limit {
             let Some((_, key)) = self.kept_by_end.surplus(retention.idempotency_count, key_before_ms) else {
@@ -169,6 +170,8 @@ impl Database {
         // An older state of this id, which a failed leader may have left, has to be replaced in any case.
         if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
             self.purged.add(id, account, task.state(), at);
+        } else {
+            self.purged.forgotten_ms = self.purged.forgotten_ms.max(at);
         }
         if let Some(key) = &task.spec.idempotency_key
             && self.keys.get(key) == Some(&id)

@@ -32,6 +32,8 @@ pub enum Owner {
     JobResults,
     /// The summaries of each schedule's latest purged runs. Requires level 4.
     ScheduleResults,
+    /// The time from which all IDs are retained. Requires level 4.
+    Retention,
 }
 
 /// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.

@@ -22,6 +22,9 @@ _BATCH_BYTES_MIN = 16 * 1024
 # cluster can reach that number within this time.
 _DOUBT_MS = 5 * 60 * 1000
 
+# Covers the time from a claim to its submission, and the drift between the database and the leader.
+_MARGIN_MS = 60_000
+
 _IN_DOUBT = "an earlier submission was not confirmed, and the cluster may have purged its task since then"
 _MERGED = "an earlier submission was not confirmed, and may have been merged into a task that has started"
 
@@ -45,15 +48,18 @@ class Delivery:
         client: Client,
         check: Callable[[], None] = lambda: None,
         is_granted: Callable[[str], bool] = lambda _: False,
+        retained_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """`check` is called before each submission, and can raise an exception to prevent it.
 
-        `is_granted` returns true if the cluster confirms that the token may submit a kind.
+        `is_granted` returns true if the cluster confirms that the token may submit a kind. `retained_ms`
+        returns a time such that the cluster still knows every task that has finished within it.
         """
         self._table = table
         self._client = client
         self._check = check
         self._is_granted = is_granted
+        self._retained_ms = retained_ms
         self._bytes_max = BATCH_BYTES_MAX
         # The claims of the current rows that the cluster cannot have stored.
         self._absent: dict[str, str] = {}
@@ -93,6 +99,9 @@ class Delivery:
         old = {row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS}
         found, is_complete = self.outcomes(old)
         unknown = {id for id in old if not found.get(id, is_complete)}
+        # This must follow the lookup, because the cluster keeps purging.
+        retained_ms = self._retained_ms() if unknown else 0
+        unknown -= {row["id"] for row in rows if row["doubt_ms"] + _MARGIN_MS < retained_ms}
         # The archive knows tasks whose IDs the leader has purged, and would accept again.
         finished = {id: id for id in old if found.get(id)}
         self._table.mark_sent(finished)

@@ -60,7 +60,7 @@ class Relay:
     def __init__(self, table: Table, settings: Settings, window: int, name: str) -> None:
         self._table = table
         self._client = Client(settings, _REQUEST_SECONDS)
-        self._delivery = Delivery(table, self._client, self._hold_lease, self._is_granted)
+        self._delivery = Delivery(table, self._client, self._hold_lease, self._is_granted, self._retained_ms)
         self._window = window
         self._name = name
         self._session = os.urandom(16).hex()
@@ -164,7 +164,7 @@ class Relay:
         self._lanes = {key: lane for key, lane in self._lanes.items() if key[0] in queues}
         due = sorted((kind for kind in queues if self._turns[kind] <= now), key=self._turns.__getitem__)
         kinds = due[:_ROUND_KINDS]
-        backlog = self._sync(kinds) if kinds or now >= self._report_at else {}
+        backlog = self._sync(kinds).get("backlog") if kinds or now >= self._report_at else {}
         if backlog is None:
             backlog = self._backlog_of_old_cluster(kinds) if kinds else {}
         ids: list[str] = []
@@ -257,8 +257,8 @@ class Relay:
                 tasks[row["id"]] = None
         self._table.mark_cancelled(tasks)
 
-    def _sync(self, kinds: list[str], leaving: bool = False) -> dict[str, int] | None:
-        """Reports to the cluster. Returns the backlog of the permitted `kinds`, if there is one."""
+    def _sync(self, kinds: list[str], leaving: bool = False) -> dict[str, Any]:
+        """Reports to the cluster. The response can contain the backlog of the permitted `kinds`."""
         self._seq += 1
         self._report_at = time.monotonic() + _REPORT_SECONDS
         outbox = _json.truncated(self._table.database.name, 128)
@@ -274,15 +274,18 @@ class Relay:
         deadline = time.monotonic() if leaving else None
         path, body = f"/v1/workers/{self._session}/sync", _json.dumps(request).encode()
         try:
-            return self._client.request(Request("POST", path, body, deadline=deadline)).get("backlog")
+            return self._client.request(Request("POST", path, body, deadline=deadline))
         except RequestError as error:
             # Release 0.3 rejects a session without a work grant.
             if error.status not in (400, 403):
                 raise
-            return None
+            return {}
 
     def _is_granted(self, kind: str) -> bool:
-        return kind in (self._sync([kind]) or {})
+        return kind in self._sync([kind]).get("backlog", {})
+
+    def _retained_ms(self) -> int:
+        return int(self._sync([]).get("retained_ms", 0))
 
     def _backlog_of_old_cluster(self, kinds: list[str]) -> dict[str, int]:
         backlog = dict.fromkeys(kinds, 0)

@@ -41,6 +41,9 @@ impl Engine {
         response.backlog = worker.relay.as_ref().map(|relay| {
             relay.kinds.iter().map(|kind| (kind.clone(), self.db.backlog_of(kind).waiting())).collect()
         });
+        if response.backlog.is_some() && self.has_level(proto::level::FOURTH) {
+            response.retained_ms = Some(self.db.ids_retained_ms(now.wall_ms));
+        }
         response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);
         Some((response, starts.unwrap_or_default()))
     }
