@@ -22,6 +22,7 @@ export interface Statement {
   reports: [key: string, running: Running][];
   /** The ends, as JSON. */
   ends: [key: string, json: string][];
+  endsBytes: number;
 }
 
 export class Ledger {
@@ -98,6 +99,7 @@ export class Ledger {
       holding: Array.from(this.#running.values(), ({ attempt }) => attempt),
       reports: [],
       ends: [],
+      endsBytes: 0,
     };
     const divisor = 4 ** this.#shrinks;
     for (const key of this.#unreported) {
@@ -108,8 +110,12 @@ export class Ledger {
       const count = statement.ends.length;
       const fits = count === 0 || (count < ENTRIES_MAX && bytes + size <= ENDS_BYTES_MAX / divisor);
       bytes += size;
-      if (fits && !withholdsEnds) statement.ends.push([key, json]);
-      else statement.holding.push(attempt);
+      if (fits && !withholdsEnds) {
+        statement.ends.push([key, json]);
+        statement.endsBytes += size;
+      } else {
+        statement.holding.push(attempt);
+      }
     }
     return statement;
   }

@@ -18,6 +18,8 @@ const WAIT_MS_MAX = 2000;
 const LINGER_MS = 2;
 /** Fewer ends than this wait for those of the attempts that have just started, because a request costs as much as dozens of ends. */
 const BATCH_ENDS = 64;
+/** A request waits for work only if its ends are at most this large, because an interruption repeats them. */
+const WAITING_ENDS_BYTES_MAX = 16 * 1024;
 /** The pause after a response that did not acknowledge all ends, for example because the task log is full. */
 const PAUSE_MS = 100;
 const EARLY_PAUSE_MS = 20;
@@ -66,6 +68,10 @@ export class Session implements PoolListener {
     );
     pool.listener = this;
     void this.#sync();
+  }
+
+  get running(): number {
+    return this.#ledger.running;
   }
 
   /** The number of attempts that are running or whose ends are not acknowledged. */
@@ -148,12 +154,13 @@ export class Session implements PoolListener {
     // A short lease must leave time for a failed request and its retry.
     const leaseMs = this.#leaseMs ?? Infinity;
     const isConnected = this.#leaseMs !== undefined && this.#failures === 0;
-    const waits =
-      mayWait && isConnected && statement.ends.length === 0 && !(leaving && this.unfinished === 0);
+    const { holding, reports, ends } = statement;
+    // An idle worker waits with its last ends, so that it can receive work while the leader stores them.
+    const isIdle = !leaving && holding.length === 0 && statement.endsBytes <= WAITING_ENDS_BYTES_MAX;
+    const waits = isConnected && (ends.length > 0 ? isIdle : mayWait && !(leaving && this.unfinished === 0));
     const waitMs = waits ? Math.min(WAIT_MS_MAX, Math.floor(leaseMs / 5)) : 0;
     this.#phase = waits ? "waiting" : "requesting";
     this.#offeredSlots = this.#slots();
-    const { holding, reports, ends } = statement;
     const fields = JSON.stringify({
       seq,
       slots: this.#offeredSlots,
@@ -188,7 +195,7 @@ export class Session implements PoolListener {
 
     const isComplete = this.#apply(response, statement, sentAt);
     const endsDue = response.starts.length > 0 ? BATCH_ENDS : 1;
-    const isEarly = waits && leaseClockMs() - sentAt < waitMs / 10;
+    const isEarly = waits && ends.length === 0 && leaseClockMs() - sentAt < waitMs / 10;
     if (leaving && this.unfinished === 0) this.close();
     else if (!isComplete) this.#syncAfter("pausing", PAUSE_MS);
     else if (this.#ledger.unacknowledged >= endsDue || leaving !== this.#isLeaving) void this.#sync(false);

@@ -85,7 +85,7 @@ async function serve(
     timers.push(startTimer(killGraceMs + FINAL_REPORT_MS, () => session.close()));
   };
   const leave = (): void => {
-    log("info", `shutting down; unfinished tasks: ${session.unfinished}`);
+    log("info", `shutting down; unfinished tasks: ${session.running}`);
     relay.abort();
     pool.drain();
     session.leave();

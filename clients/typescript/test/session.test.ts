@@ -1,0 +1,102 @@
+// The requests of a session, against a scripted leader and pool.
+
+import assert from "node:assert/strict";
+import { it, type TestContext } from "node:test";
+
+import type { Connection, Request } from "../dist/client/connection.js";
+import { RequestError } from "../dist/errors.js";
+import type { AttemptId, End, SyncResponse } from "../dist/protocol.js";
+import type { Pool } from "../dist/worker/pool.js";
+import { Session } from "../dist/worker/session.js";
+import { until } from "./support.js";
+
+interface Sync {
+  /** The tasks in `holding` and in `ends`, and whether the request waits for work. */
+  summary: [holding: string[], ends: string[], waits: boolean];
+  respond(fields?: { starts?: string[]; acknowledged?: string[] }): void;
+  fail(): void;
+}
+
+const attemptOf = (task: string): AttemptId => ({ task, number: 1 });
+
+/** Returns a session that has received the tasks, and has sent a request that waits for more. */
+async function startSession(t: TestContext, ...tasks: string[]) {
+  const syncs: Sync[] = [];
+  const send = ({ body = "" }: Request): Promise<SyncResponse> =>
+    new Promise((resolve, reject) => {
+      const sent = JSON.parse(body) as { holding: AttemptId[]; ends: End[]; wait_ms: number };
+      const start = { kind: "a.b", payload: "", token: "", retries_left: 0 };
+      syncs.push({
+        summary: [
+          sent.holding.map(({ task }) => task),
+          sent.ends.map(({ attempt }) => attempt.task),
+          sent.wait_ms > 0,
+        ],
+        respond: ({ starts = [], acknowledged = [] } = {}) =>
+          resolve({
+            worker: "test",
+            registered: false,
+            lease_ms: 600_000,
+            starts: starts.map((task) => ({ ...start, attempt: attemptOf(task) })),
+            cancel: [],
+            acknowledged: acknowledged.map(attemptOf),
+          }),
+        fail: () => reject(new RequestError("the connection was closed")),
+      });
+    });
+  const pool = { slots: 8, run: () => true, setDeadline() {} };
+  const identity = { name: "test", kinds: ["a.b"], labels: {} };
+  const session = new Session({ send } as unknown as Connection, pool as unknown as Pool, identity);
+  t.after(() => session.close());
+
+  async function expectSync(...summary: Sync["summary"]): Promise<Sync> {
+    const sync = await until("a request", () => syncs.shift());
+    assert.deepEqual(sync.summary, summary);
+    return sync;
+  }
+  function end(task: string, result?: string): void {
+    session.end(`${task}.1`, { attempt: attemptOf(task), outcome: "succeeded", result });
+  }
+  (await expectSync([], [], false)).respond({ starts: tasks });
+  await expectSync(tasks, [], true);
+  return { session, expectSync, end };
+}
+
+it("waits for work with its last ends", async (t) => {
+  const { session, expectSync, end } = await startSession(t, "a");
+  end("a");
+  const sync = await expectSync([], ["a"], true);
+  assert.deepEqual([session.running, session.unfinished], [0, 1]);
+  sync.respond({ starts: ["b"], acknowledged: ["a"] });
+  await expectSync(["b"], [], true);
+});
+
+it("does not wait with ends while an attempt is running, or if they are large", async (t) => {
+  const { expectSync, end } = await startSession(t, "a", "b");
+  end("a");
+  (await expectSync(["b"], ["a"], false)).respond({ acknowledged: ["a"] });
+  await expectSync(["b"], [], true);
+  end("b", "1".repeat(20_000));
+  await expectSync([], ["b"], false);
+});
+
+it("repeats the ends of a waiting request until they are acknowledged", async (t) => {
+  const { expectSync, end } = await startSession(t, "a");
+  end("a");
+  (await expectSync([], ["a"], true)).fail();
+  (await expectSync([], ["a"], false)).respond();
+  (await expectSync([], ["a"], true)).respond({ acknowledged: ["a"] });
+  await expectSync([], [], true);
+});
+
+it("interrupts the wait to leave, and finishes only after the acknowledgment", async (t) => {
+  const { session, expectSync, end } = await startSession(t, "a");
+  end("a");
+  const waiting = await expectSync([], ["a"], true);
+  session.leave();
+  const leaving = await expectSync([], ["a"], false);
+  waiting.respond({ starts: ["b"], acknowledged: ["a"] });
+  leaving.respond();
+  (await expectSync([], ["a"], false)).respond({ acknowledged: ["a"] });
+  await session.finished;
+});
