@@ -1,7 +1,6 @@
-import { randomUUID } from "node:crypto";
-
 import type { Client } from "./backend.js";
 import { Handle } from "./handle.js";
+import { randomId } from "./id.js";
 import { encode, type Json } from "./json.js";
 import { compileOptions } from "./options.js";
 import { PAYLOAD_BYTES_MAX } from "./protocol.js";
@@ -44,7 +43,7 @@ export class Job<R = Record<string, Json>> {
     const given = Object.fromEntries(Object.entries(params).filter(([, value]) => value !== undefined));
     encode(given, `${this.name}: params`, PAYLOAD_BYTES_MAX);
     const backend = this.#client.backend();
-    const id = randomUUID().replaceAll("-", "");
+    const id = randomId();
     const stored = await backend.startRun(this.name, { id, params: given, idempotency_key: this.#key });
     return new Handle(backend, this.#client.codec, stored, stored !== id);
   }

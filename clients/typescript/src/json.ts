@@ -48,17 +48,18 @@ export function encode(value: unknown, name: string, bytesMax: number): string {
     if (parents.length > DEPTH_MAX) reject(`is nested more than ${DEPTH_MAX} levels deep`);
     parents.push(value);
     const isArray = Array.isArray(value);
-    let separator = "";
+    const keys = isArray ? undefined : Object.keys(value);
+    const { length } = keys ?? (value as unknown[]);
     text += isArray ? "[" : "{";
-    for (const [key, item] of isArray ? value.entries() : Object.entries(value)) {
+    for (let index = 0; index < length; index++) {
+      const key = keys?.[index] ?? index;
       path.push(key);
-      text += separator;
-      separator = ",";
+      if (index > 0) text += ",";
       if (typeof key === "string") {
         writeString(key);
         text += ":";
       }
-      write(item);
+      write((value as Record<string | number, unknown>)[key]);
       path.pop();
     }
     text += isArray ? "]" : "}";

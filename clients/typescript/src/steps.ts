@@ -1,12 +1,11 @@
 // Steps, chains and groups, and their conversion to tasks with dependencies.
 
-import { randomUUID } from "node:crypto";
-
 import type { Backend, Client } from "./backend.js";
 import type { Codec } from "./codec.js";
 import type { Definition } from "./definition.js";
 import { RequestError } from "./errors.js";
 import { Handle } from "./handle.js";
+import { randomId } from "./id.js";
 import { encode } from "./json.js";
 import {
   PAYLOAD_BYTES_MAX,
@@ -145,9 +144,13 @@ class Plan {
 
   /** Returns the ID of the last task of each member. */
   addGroup(group: Group, previous: Previous): string[] {
-    return group.members.flatMap(
-      (member) => member.parts.reduce((last, part) => this.#add(part, last), previous).after,
-    );
+    const ids: string[] = [];
+    for (const { parts } of group.members) {
+      let last = previous;
+      for (const part of parts) last = this.#add(part, last);
+      for (const id of last.after) ids.push(id);
+    }
+    return ids;
   }
 
   #add(part: Part, previous: Previous): Previous {
@@ -169,7 +172,7 @@ class Plan {
       previous.pass,
       part.client.headers(kind),
     ) as Submission;
-    task.id = randomUUID().replaceAll("-", "");
+    task.id = randomId();
     if (after.length > 0) task.after = after;
     this.tasks.push(task);
     return { after: [task.id], pass: "result" };

@@ -17,7 +17,7 @@ import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
 import { LoadError, loadApp } from "./load.js";
-import { type Command, type Event, FD, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
+import { type Command, type Event, FD, formatEvent, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
 import { collectPromises, promisesOf, releasePromises, trackCombinators, trackPromises } from "./promises.js";
 import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
 import { hasSubprocesses, SUBPROCESS_CHECK_MS } from "./subprocesses.js";
@@ -178,8 +178,7 @@ class Attempt implements Controls {
     lingers = this.start.isolate === true && !this.isAborted;
     attempts.delete(this.key);
     if (memoryBytesMax < Infinity) checkMemory();
-    const line = lineOf({ type: "end", key: this.key, outcome });
-    heldEnds += line;
+    heldEnds += formatEvent({ type: "end", key: this.key, outcome });
     if (!isStartNext) emit();
   }
 }
@@ -188,14 +187,10 @@ function die(): void {
   killGroup(process.pid);
 }
 
-function lineOf(event: Event): string {
-  return `${JSON.stringify(event)}\n`;
-}
-
 /** Writes synchronously, because the next handler may block the event loop before a queued write is flushed. */
 function emit(event?: Event): void {
   isWriting = true;
-  const text = event ? heldEnds + lineOf(event) : heldEnds;
+  const text = event ? heldEnds + formatEvent(event) : heldEnds;
   heldEnds = "";
   try {
     const length = Buffer.byteLength(text);

@@ -1,4 +1,4 @@
-// Messages between the supervisor and a handler process, as lines of JSON.
+// Messages between the supervisor and a handler process, as lines of JSON. The two events of a typical attempt have a shorter form.
 //
 // Node's own IPC channel is not used: it queues messages while the event loop is blocked, and applications can write to it.
 
@@ -46,12 +46,32 @@ export type Event =
   | { type: "held"; key: string; outcome: Outcome }
   | { type: "end"; key: string; outcome: Outcome };
 
-export function readMessages<T>(stream: Readable, receive: (message: T) => void): void {
+/** Returns `+KEY` for a start, `=KEY RESULT` for a success, and otherwise JSON. A result is JSON text without line breaks. */
+export function formatEvent(event: Event): string {
+  if (event.type === "started") return `+${event.key}\n`;
+  if (event.type === "end" && event.outcome.outcome === "succeeded" && !event.outcome.decision)
+    return `=${event.key} ${event.outcome.result ?? ""}\n`;
+  return `${JSON.stringify(event)}\n`;
+}
+
+export function parseEvent(line: string): Event {
+  if (line[0] === "+") return { type: "started", key: line.slice(1) };
+  if (line[0] !== "=") return JSON.parse(line) as Event;
+  const space = line.indexOf(" ");
+  const result = line.slice(space + 1) || undefined;
+  return { type: "end", key: line.slice(1, space), outcome: { outcome: "succeeded", result } };
+}
+
+export function readMessages<T>(
+  stream: Readable,
+  receive: (message: T) => void,
+  parse: (line: string) => T = JSON.parse,
+): void {
   let partial = "";
   stream.setEncoding("utf8").on("data", (chunk: string) => {
     const lines = chunk.split("\n");
     lines[0] = partial + lines[0];
     partial = lines.pop() ?? "";
-    for (const line of lines) receive(JSON.parse(line) as T);
+    for (const line of lines) receive(parse(line));
   });
 }

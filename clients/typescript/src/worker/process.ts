@@ -24,6 +24,7 @@ import {
   type Event,
   FD,
   HEARTBEAT_MS,
+  parseEvent,
   readMessages,
   type WatchdogCommand,
 } from "./messages.js";
@@ -130,7 +131,7 @@ export class HandlerProcess {
     // A broken pipe means that the process has died, which `close` reports.
     for (const fd of Object.values(FD)) this.#pipe(fd)?.on("error", () => undefined);
     const events = this.#pipe(FD.events);
-    if (events) readMessages<Event>(events, (event) => this.#receive(event));
+    if (events) readMessages(events, (event) => this.#receive(event), parseEvent);
     const lifeline = this.#pipe(FD.lifeline);
     if (lifeline) readMessages<Snapshot>(lifeline, (snapshot) => this.#onSnapshot(snapshot));
     child.on("error", ({ message }) => (this.#crash = { message, details: "" }));
