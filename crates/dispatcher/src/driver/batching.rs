@@ -21,6 +21,9 @@ const DELAY_MAX: Duration = Duration::from_millis(8);
 /// and postponing them would only delay the starts.
 const INTERVAL_MAX: Duration = Duration::from_millis(3);
 
+/// Number of submissions that the mean interval covers. With fewer, a slow stream of random arrivals would often look quick.
+const SMOOTHING: u32 = 32;
+
 /// Upper bound on the postponed requests. More concurrent requests share commits anyway.
 const REQUESTS_MAX: usize = 64;
 
@@ -41,7 +44,8 @@ impl<T> Batch<T> {
     /// Records a submission.
     pub(super) fn submitted(&mut self, now: Instant) {
         if let Some(previous) = self.submitted_at.replace(now) {
-            self.interval = (self.interval * 3 + now.duration_since(previous).min(DELAY_MAX)) / 4;
+            let latest = now.duration_since(previous).min(DELAY_MAX);
+            self.interval = (self.interval * (SMOOTHING - 1) + latest) / SMOOTHING;
         }
     }
 
@@ -70,5 +74,28 @@ impl<T> Batch<T> {
     /// Removes and returns all requests, in the order of their arrival.
     pub(super) fn take(&mut self) -> Vec<T> {
         self.requests.drain(..).map(|(_, request)| request).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    #[test]
+    fn random_arrivals_open_a_batch_only_at_a_high_rate() {
+        for (per_second, expected) in [(200.0, 0..50), (1_000.0, 9_900..10_001)] {
+            let (mut batch, mut now, mut rng) =
+                (Batch::<()>::new(), Instant::now(), StdRng::seed_from_u64(1));
+            let opened = (0..10_000).filter(|_| {
+                now += Duration::from_secs_f64(-(1.0 - rng.random::<f64>()).ln() / per_second);
+                batch.submitted(now);
+                batch.is_open(now)
+            });
+            let opened = opened.count();
+            assert!(expected.contains(&opened), "{opened} at {per_second} per second");
+        }
     }
 }

@@ -52,7 +52,7 @@ async fn running(log: &MemoryLog, slots: u32, interval_ms: u32) -> (Term, Attemp
         config.levels = watch::channel(Arc::new(Levels { cluster: 3, members: Vec::new() })).1;
     });
     let term = term.await;
-    for _ in 0..10 {
+    for _ in 0..60 {
         sleep(interval_ms * MS).await;
         term.handle.submit(vec![worker_task(1)]).await.expect("accepted or existing");
     }
