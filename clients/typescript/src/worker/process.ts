@@ -263,6 +263,8 @@ export class HandlerProcess {
 
   /** Finds out whether the attempt exceeded its time limit because another task blocks the event loop. */
   #probe(attempt: Attempt): void {
+    // The outcome must not depend on how long a killed process takes to exit.
+    if (this.#state === "ending") return;
     this.#isBlocked = true;
     if (!attempt.stop || !isTimeout(attempt.stop)) return;
     attempt.blocked = { by: this.#started > 1 ? "unknown" : "itself" };
