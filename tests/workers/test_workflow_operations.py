@@ -17,21 +17,11 @@ APP = "flows"
 class Machine:
     """A single node with a client."""
 
-    def __init__(
-        self,
-        stack: contextlib.ExitStack,
-        taskd: Path,
-        directory: Path,
-        settings: Settings,
-    ) -> None:
-        self.node: Node = single_node(
-            taskd, directory, {"coordination.session_timeout": "20s", **settings}
-        )
+    def __init__(self, stack: contextlib.ExitStack, taskd: Path, directory: Path, settings: Settings) -> None:
+        self.node: Node = single_node(taskd, directory, {"coordination.session_timeout": "20s", **settings})
         stack.callback(self.node.close)
         self.project = Project(stack, directory)
-        self.client = Client(
-            self.project.client("python", self.node.url), APP, "workflows"
-        )
+        self.client = Client(self.project.client("python", self.node.url), APP, "workflows")
 
     def worker(self) -> Worker:
         return self.project.worker("python", APP, self.node.url, module="workflows")
@@ -41,15 +31,12 @@ class Machine:
 
 
 def test_a_restored_snapshot_continues_workflows_with_their_signals(
-    stack, taskd, tmp_path
-):
+    stack: contextlib.ExitStack, taskd: Path, tmp_path: Path
+) -> None:
     machine = Machine(stack, taskd, tmp_path, {})
     node, client, worker = machine.node, machine.client, machine.worker()
     waiting = client.submit("order", "waiting")
-    poll(
-        "the wait",
-        lambda: "delivered" in json.dumps(node.get(f"/v1/tasks/{waiting}/why")),
-    )
+    poll("the wait", lambda: "delivered" in json.dumps(node.get(f"/v1/tasks/{waiting}/why")))
     worker.process.signal(signal.SIGTERM)
     assert worker.process.wait() == 0
     early = client.submit("order", "early")
@@ -74,13 +61,10 @@ def test_a_restored_snapshot_continues_workflows_with_their_signals(
 
 
 def test_a_purged_workflow_keeps_its_result_and_steps_in_the_archive(
-    stack, taskd, tmp_path
-):
+    stack: contextlib.ExitStack, taskd: Path, tmp_path: Path
+) -> None:
     machine = Machine(
-        stack,
-        taskd,
-        tmp_path,
-        {"tasks.retention_age": "1s", "archive.flush_interval": "100ms"},
+        stack, taskd, tmp_path, {"tasks.retention_age": "1s", "archive.flush_interval": "100ms"}
     )
     node, client = machine.node, machine.client
     machine.worker()
@@ -89,21 +73,15 @@ def test_a_purged_workflow_keeps_its_result_and_steps_in_the_archive(
     poll("the purge", lambda: not node.get(f"/v1/tasks?kind={APP}.order")["tasks"])
 
     assert client.result(id)["id"] == id
-    steps = {
-        step["step"]["name"]: step["state"]
-        for step in node.get(f"/v1/runs/{id}")["steps"]
-    }
-    assert (
-        steps.items()
-        >= {"charge": "succeeded", "refund": "succeeded", "close": "succeeded"}.items()
-    )
+    steps = {step["step"]["name"]: step["state"] for step in node.get(f"/v1/runs/{id}")["steps"]}
+    assert steps.items() >= {"charge": "succeeded", "refund": "succeeded", "close": "succeeded"}.items()
     history = node.get(f"/v1/tasks?history=true&kind={APP}.order")["tasks"]
     assert [task["id"] for task in history] == [id]
 
 
 def test_the_default_hook_runs_once_for_a_failed_workflow_and_not_for_its_steps(
-    stack, taskd, tmp_path
-):
+    stack: contextlib.ExitStack, taskd: Path, tmp_path: Path
+) -> None:
     hooks = tmp_path / "hooks"
     hook = f'echo "$FAILED_TASK_ID $FAILED_TASK_REASON" >> {hooks}'
     settings = {"tasks.on_failure": hook, "exec.allow": True}

@@ -1,5 +1,6 @@
 """The number of waiting workflows that the default task log holds, through a crash of the leader."""
 
+import contextlib
 import signal
 import time
 from pathlib import Path
@@ -31,29 +32,19 @@ def wait_until_idle(cluster: Cluster) -> None:
         if kinds != last:
             last, since = kinds, time.monotonic()
         assert time.monotonic() < since + DEADLINE_S, kinds
-        idle = (
-            0 if any(kind["queued"] or kind["running"] for kind in kinds) else idle + 1
-        )
+        idle = 0 if any(kind["queued"] or kind["running"] for kind in kinds) else idle + 1
 
 
-def test_waiting_workflows_survive_a_leader_crash(stack, taskd, tmp_path):
-    cluster, project = (
-        Cluster(stack, taskd, tmp_path, APP, {}),
-        Project(stack, tmp_path),
-    )
+def test_waiting_workflows_survive_a_leader_crash(
+    stack: contextlib.ExitStack, taskd: Path, tmp_path: Path
+) -> None:
+    cluster, project = (Cluster(stack, taskd, tmp_path, APP, {}), Project(stack, tmp_path))
     url = ",".join(node.url for node in cluster.nodes)
-    client = Client(
-        project.client("typescript", url, cluster.submit_token), APP, "workflows"
-    )
+    client = Client(project.client("typescript", url, cluster.submit_token), APP, "workflows")
     flags = ("--concurrency", "256")
-    project.worker(
-        "typescript", APP, url, *flags, token=cluster.workflow_token, module="workflows"
-    )
+    project.worker("typescript", APP, url, *flags, token=cluster.workflow_token, module="workflows")
     leader, start = cluster.leader(), time.monotonic()
-    batches = [
-        [[str(first + number)] for number in range(BATCH)]
-        for first in range(0, WORKFLOWS, BATCH)
-    ]
+    batches = [[[str(first + number)] for number in range(BATCH)] for first in range(0, WORKFLOWS, BATCH)]
     ids = [id for batch in batches for id in client.submit_many("order", batch)]
     wait_until_idle(cluster)
     assert cluster.leader() is leader
@@ -68,9 +59,7 @@ def test_waiting_workflows_survive_a_leader_crash(stack, taskd, tmp_path):
     start = time.monotonic()
     client.signal(ids[-1], "delivered", "last")
     assert client.result(ids[-1])["delivery"] == "last"
-    print(
-        f"the newest one finished {time.monotonic() - start:.1f} s after the leader was killed"
-    )
+    print(f"the newest one finished {time.monotonic() - start:.1f} s after the leader was killed")
     leader = cluster.leader()
     for id in ids[:1_000]:
         client.signal(id, "delivered", id)
