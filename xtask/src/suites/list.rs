@@ -147,7 +147,7 @@ pub(super) const SUITES: &[Suite] = &[
         "1,000 workers, and fairness with 100,000 queued tasks"),
     suite("outbox-faults", 6, 100, Production, "test --workers --long test_outbox_faults.py",
         "20,000 transactions while relays, leaders and PostgreSQL are killed"),
-    suite("outbox-scale", 25, ALONE, Production, "test --workers --long test_outbox_scale.py",
+    suite("outbox-scale", 18, ALONE, Production, "test --workers --long test_outbox_scale.py",
         "Latency with ten million future rows, and leader memory with a million due rows"),
     suite("overload", 13, ALONE, Production, "test --workers --long test_overload.py",
         "A full log of tasks that fail for ten minutes, and a leader crash"),
