@@ -53,8 +53,9 @@ fn obstruct(fixture: &Fixture, stream: Stream) -> std::path::PathBuf {
 /// Stores a file with one task, and returns its size.
 fn plant(fixture: &Fixture, name: &FileName) -> u64 {
     let state = if name.is_bulk { Succeeded } else { Failed };
-    let file =
-        Encoder::default().encode(Rows::Tasks(vec![finished(name.at_ms.into(), state, name.at_ms)])).unwrap();
+    let file = Encoder::default()
+        .encode(Rows::Tasks(vec![finished(name.at_ms.into(), state, name.at_ms)]), |_| ())
+        .unwrap();
     fixture.plant(&name.to_string(), &file.bytes);
     file.bytes.len() as u64
 }

@@ -22,32 +22,36 @@ const FILE_TEXT_BYTES_MAX: usize = 256 << 20;
 #[error("{0}")]
 pub(crate) struct Corrupt(pub(crate) String);
 
-/// Decompresses the blocks of a file one by one, and returns their positions and lines. The iterator ends after an error.
-pub(crate) fn texts(file: &[u8]) -> impl Iterator<Item = Result<(Range<u64>, String), Corrupt>> + '_ {
-    let (mut rest, mut blocks, mut text_bytes) = (file, 0, 0);
-    // An empty file has no gzip member, so reading the first block reports it.
-    let mut is_done = false;
-    std::iter::from_fn(move || {
-        if is_done {
-            return None;
-        }
+/// Decompresses the blocks of a file one by one, and calls `read` with their positions and lines. Stops at the first error.
+pub(crate) fn read_blocks(
+    file: &[u8],
+    mut read: impl FnMut(Range<u64>, &str) -> Result<(), Corrupt>,
+) -> Result<(), Corrupt> {
+    // Growing a new buffer for each block would take longer than decompressing it.
+    let (mut rest, mut text, mut text_bytes) = (file, String::new(), 0);
+    for _ in 0..FILE_BLOCKS_MAX {
         let start = (file.len() - rest.len()) as u64;
-        let text = member(&mut rest).and_then(|text| {
-            (blocks, text_bytes) = (blocks + 1, text_bytes + text.len());
-            if blocks > FILE_BLOCKS_MAX || text_bytes > FILE_TEXT_BYTES_MAX {
-                Err(too_large())
-            } else {
-                Ok(text)
-            }
-        });
-        is_done = text.is_err() || rest.is_empty();
-        Some(text.map(|text| (start..(file.len() - rest.len()) as u64, text)))
-    })
+        // An empty file has no gzip member, so reading the first block reports it.
+        text = member(&mut rest, text.into_bytes())?;
+        text_bytes += text.len();
+        if text_bytes > FILE_TEXT_BYTES_MAX {
+            break;
+        }
+        read(start..(file.len() - rest.len()) as u64, &text)?;
+        if rest.is_empty() {
+            return Ok(());
+        }
+    }
+    Err(too_large())
 }
 
 /// Returns all rows of a file.
 pub(crate) fn rows_of(stream: Stream, file: &[u8]) -> Result<Rows, Corrupt> {
-    let text = texts(file).map(|block| block.map(|(_, text)| text)).collect::<Result<String, _>>()?;
+    let mut text = String::new();
+    read_blocks(file, |_, lines| {
+        text.push_str(lines);
+        Ok(())
+    })?;
     match stream {
         Stream::Tasks => text.lines().map(read_task).collect::<Result<_, _>>().map(Rows::Tasks),
         Stream::Output => text.lines().map(read_output).collect::<Result<_, _>>().map(Rows::Output),
@@ -58,13 +62,13 @@ pub(crate) fn rows_of(stream: Stream, file: &[u8]) -> Result<Rows, Corrupt> {
 
 /// Decompresses the bytes of exactly one block.
 pub(crate) fn inflate(mut block: &[u8]) -> Result<String, Corrupt> {
-    let text = member(&mut block)?;
+    let text = member(&mut block, Vec::new())?;
     if block.is_empty() { Ok(text) } else { Err(Corrupt("a block is shorter than expected".to_owned())) }
 }
 
-/// Decompresses the first gzip member of `bytes`, and advances past it.
-fn member(bytes: &mut &[u8]) -> Result<String, Corrupt> {
-    let mut text = Vec::new();
+/// Decompresses the first gzip member of `bytes` into the buffer `text`, and advances past it.
+fn member(bytes: &mut &[u8], mut text: Vec<u8>) -> Result<String, Corrupt> {
+    text.clear();
     GzDecoder::new(bytes)
         .take(BLOCK_BYTES_MAX as u64 + 1)
         .read_to_end(&mut text)

@@ -4,7 +4,7 @@ use std::io;
 
 use flate2::{Compress, Compression, Crc, FlushCompress, Status};
 
-use super::{Block, Encoded, Rows, output, task};
+use super::{Encoded, Rows, output, task};
 
 /// The number of rows after which a block ends. A lookup decompresses one block.
 const BLOCK_ROWS: usize = 256;
@@ -29,25 +29,33 @@ impl Default for Encoder {
 
 impl Encoder {
     /// Encodes `rows` as one file, without the parts of tasks that must not be archived. Tasks are sorted by finish time.
-    pub(crate) fn encode(&mut self, rows: Rows) -> io::Result<Encoded> {
+    ///
+    /// `describe` receives the rows of each block, as decoding it would return them. They are freed block by block, because a
+    /// second copy of a large batch costs a page fault for every few tasks.
+    pub(crate) fn encode<D>(&mut self, rows: Rows, describe: fn(&Rows) -> D) -> io::Result<Encoded<D>> {
         match rows {
             Rows::Tasks(mut tasks) => {
                 tasks.iter_mut().for_each(task::scrub);
                 tasks.sort_by_cached_key(|one| (one.task.finished_ms, one.task.id));
-                self.file(tasks, Rows::Tasks, task::write)
+                self.file(tasks, Rows::Tasks, task::write, describe)
             }
-            Rows::Output(rows) => self.file(output::split(rows), Rows::Output, output::write),
-            Rows::Audit(entries) => self.file(entries, Rows::Audit, |to, row| serde_json::to_writer(to, row)),
-            Rows::Gaps(gaps) => self.file(gaps, Rows::Gaps, |to, row| serde_json::to_writer(to, row)),
+            Rows::Output(rows) => self.file(output::split(rows), Rows::Output, output::write, describe),
+            Rows::Audit(entries) => {
+                self.file(entries, Rows::Audit, |to, row| serde_json::to_writer(to, row), describe)
+            }
+            Rows::Gaps(gaps) => {
+                self.file(gaps, Rows::Gaps, |to, row| serde_json::to_writer(to, row), describe)
+            }
         }
     }
 
-    fn file<T>(
+    fn file<T, D>(
         &mut self,
         rows: Vec<T>,
         wrap: fn(Vec<T>) -> Rows,
         write: fn(&mut Vec<u8>, &T) -> serde_json::Result<()>,
-    ) -> io::Result<Encoded> {
+        describe: fn(&Rows) -> D,
+    ) -> io::Result<Encoded<D>> {
         let (mut bytes, mut blocks) = (Vec::new(), Vec::new());
         let mut rows = rows.into_iter();
         while rows.len() > 0 {
@@ -61,7 +69,7 @@ impl Encoder {
             }
             let offset = bytes.len() as u64;
             self.compress(&mut bytes)?;
-            blocks.push(Block { range: offset..bytes.len() as u64, rows: wrap(block) });
+            blocks.push((offset..bytes.len() as u64, describe(&wrap(block))));
         }
         Ok(Encoded { bytes: bytes.into(), blocks })
     }

@@ -16,7 +16,9 @@ use bytes::Bytes;
 use proto::archive::{FinishedTask, Gap};
 use proto::audit::AuditEntry;
 
-pub(crate) use self::decode::{inflate, read_audit, read_gap, read_output, read_task, rows_of, texts};
+pub(crate) use self::decode::{
+    Corrupt, inflate, read_audit, read_blocks, read_gap, read_output, read_task, rows_of,
+};
 pub(crate) use self::encode::Encoder;
 pub(crate) use self::output::{OutputRow, trim_partial_character};
 pub(crate) use self::task::{Columns, is_bulk};
@@ -67,18 +69,10 @@ impl Rows {
     }
 }
 
-/// A block of rows, which is stored as one gzip member of a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Block {
-    /// The position of the compressed bytes in the file.
-    pub(crate) range: Range<u64>,
-    pub(crate) rows: Rows,
-}
-
 /// A file that is ready to be uploaded.
 #[derive(Clone, Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct Encoded<D> {
     pub(crate) bytes: Bytes,
-    /// The blocks, with the same rows that decoding them returns.
-    pub(crate) blocks: Vec<Block>,
+    /// The position of each block's compressed bytes in the file, and the description of its rows.
+    pub(crate) blocks: Vec<(Range<u64>, D)>,
 }

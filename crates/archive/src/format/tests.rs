@@ -11,15 +11,27 @@ use crate::testing::{NOW_MS, finished, piece};
 
 /// Encodes `rows`, and returns the rows of the blocks and the lines of the file.
 fn encode(rows: Rows) -> (Vec<Rows>, Vec<String>) {
-    let Encoded { bytes, blocks } = Encoder::default().encode(rows).unwrap();
-    let texts: Vec<_> = texts(&bytes).map(Result::unwrap).collect();
-    assert_eq!(texts.len(), blocks.len());
-    for ((range, text), block) in texts.iter().zip(&blocks) {
-        assert_eq!(*range, block.range);
+    let Encoded { bytes, blocks } = Encoder::default().encode(rows, Rows::clone).unwrap();
+    let (texts, result) = texts(&bytes);
+    assert_eq!((texts.len(), result), (blocks.len(), Ok(())));
+    for ((range, text), (written, _)) in texts.iter().zip(&blocks) {
+        assert_eq!(range, written);
         assert_eq!(inflate(&bytes[range.start as usize..range.end as usize]).as_ref(), Ok(text));
     }
     let lines = texts.iter().flat_map(|(_, text)| text.lines().map(str::to_owned)).collect();
-    (blocks.into_iter().map(|block| block.rows).collect(), lines)
+    (blocks.into_iter().map(|(_, rows)| rows).collect(), lines)
+}
+
+type Texts = Vec<(Range<u64>, String)>;
+
+/// Returns the blocks of a file up to the first error, and that error.
+fn texts(file: &[u8]) -> (Texts, Result<(), Corrupt>) {
+    let mut texts = Vec::new();
+    let result = read_blocks(file, |range, text| {
+        texts.push((range, text.to_owned()));
+        Ok(())
+    });
+    (texts, result)
 }
 
 fn gzip(text: &[u8]) -> Vec<u8> {
@@ -163,6 +175,17 @@ fn output_is_text_unless_it_is_not_utf_8() {
 }
 
 #[test]
+fn the_blocks_before_a_damaged_one_are_read_without_remnants_of_each_other() {
+    let lines = ["a long first block\n", "", "short\n"];
+    let mut file = lines.map(|text| gzip(text.as_bytes())).concat();
+    file.extend(gzip(b"\xff\n"));
+    file.extend(gzip(b"unreachable\n"));
+    let (texts, result) = texts(&file);
+    assert_eq!(texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>(), lines);
+    assert_eq!(result, Err(Corrupt("a block is not UTF-8".to_owned())));
+}
+
+#[test]
 fn damaged_files_and_bombs_are_rejected() {
     let good = gzip(b"{}\n");
     let mut flipped = good.clone();
@@ -178,7 +201,7 @@ fn damaged_files_and_bombs_are_rejected() {
         ("too large", gzip(&vec![b' '; BLOCK_BYTES_MAX + 1])),
     ];
     for (name, file) in rows {
-        assert!(texts(&file).last().unwrap().is_err(), "{name}");
+        assert!(texts(&file).1.is_err(), "{name}");
     }
     assert!(inflate(&good).is_ok() && read_task("{}").is_err());
 }

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 
+use super::rows::TaskRows;
 use super::update::Contents;
 use super::{Error, Index, Rows, background, off_thread};
-use crate::format;
+use crate::format::{self, Corrupt};
 use crate::layout::{FileName, Stream};
 
 /// The number of files in one transaction.
@@ -109,15 +110,13 @@ impl Index {
 fn parse(name: FileName, size: u64, bytes: Result<Bytes, String>) -> Contents {
     let mut blocks = Vec::new();
     let parsed = bytes.and_then(|bytes| {
-        for block in format::texts(&bytes) {
-            let (range, text) = block.map_err(|error| error.to_string())?;
-            let rows = rows(name.stream, &text);
-            blocks.push((
-                range.clone(),
-                rows.ok_or_else(|| format!("invalid record in the block at byte {}", range.start))?,
-            ));
-        }
-        Ok(())
+        let read = format::read_blocks(&bytes, |range, text| {
+            let invalid = |_| Corrupt(format!("invalid record in the block at byte {}", range.start));
+            let rows = rows(name.stream, text).map_err(invalid)?;
+            blocks.push((range, rows));
+            Ok(())
+        });
+        read.map_err(|error| error.to_string())
     });
     if let Err(reason) = &parsed {
         tracing::warn!(file = %name, reason, readable_blocks = blocks.len(), "skipping a corrupt file in the archive");
@@ -125,12 +124,19 @@ fn parse(name: FileName, size: u64, bytes: Result<Bytes, String>) -> Contents {
     Contents { name, size, blocks, is_corrupt: parsed.is_err() }
 }
 
-fn rows(stream: Stream, text: &str) -> Option<Rows> {
-    fn all<T, E>(text: &str, read: fn(&str) -> Result<T, E>) -> Option<Vec<T>> {
-        text.lines().map(|line| read(line).ok()).collect()
+fn rows(stream: Stream, text: &str) -> Result<Rows, Corrupt> {
+    fn all<T>(text: &str, read: fn(&str) -> Result<T, Corrupt>) -> Result<Vec<T>, Corrupt> {
+        text.lines().map(read).collect()
     }
-    Some(match stream {
-        Stream::Tasks => Rows::tasks(&all(text, format::read_task)?),
+    Ok(match stream {
+        Stream::Tasks => {
+            // Each record reuses the memory of the previous one.
+            let mut tasks = TaskRows::default();
+            for line in text.lines() {
+                tasks.add(&format::read_task(line)?);
+            }
+            tasks.finish()
+        }
         Stream::Output => Rows::output(&all(text, format::read_output)?),
         Stream::Audit => Rows::audit(&all(text, format::read_audit)?),
         Stream::Gaps => Rows::gaps(&all(text, format::read_gap)?),

@@ -65,31 +65,15 @@ impl Rows {
     /// Describes a block that has been encoded.
     pub(crate) fn of(rows: &format::Rows) -> Self {
         match rows {
-            format::Rows::Tasks(tasks) => Self::tasks(tasks),
+            format::Rows::Tasks(records) => {
+                let mut tasks = TaskRows::default();
+                records.iter().for_each(|record| tasks.add(record));
+                tasks.finish()
+            }
             format::Rows::Output(pieces) => Self::output(pieces),
             format::Rows::Audit(entries) => Self::audit(entries),
             format::Rows::Gaps(gaps) => Self::gaps(gaps),
         }
-    }
-
-    /// Describes a block of tasks.
-    pub(super) fn tasks<'a>(records: impl IntoIterator<Item = &'a FinishedTask>) -> Self {
-        let mut rows = Self::default();
-        let mut tasks: Vec<_> =
-            records.into_iter().map(|one| (Version::of(&one.task).finished_ms, one)).collect();
-        for group in by_time(&mut tasks) {
-            let (mut span, mut document) = (span_of(group), Document::default());
-            for (_, FinishedTask { task, is_revised, .. }) in group {
-                document.add_task(task);
-                span.tasks.push((task.id, task.submitted_ms));
-                rows.tallies.count(task);
-                if *is_revised {
-                    rows.revisions.push((task.id, Version::of(task)));
-                }
-            }
-            rows.spans.push(Span { terms: document.finish(), ..span });
-        }
-        rows
     }
 
     /// Describes a block of output.
@@ -131,6 +115,49 @@ impl Rows {
     /// Describes a block of gaps.
     pub(super) fn gaps<'a>(gaps: impl IntoIterator<Item = &'a Gap>) -> Self {
         Self { gaps: gaps.into_iter().copied().collect(), ..Self::default() }
+    }
+}
+
+/// Describes a block of tasks, one record at a time. Records that are not sorted by finish time may need more spans.
+#[derive(Debug, Default)]
+pub(super) struct TaskRows {
+    rows: Rows,
+    /// The span of the latest record, and its terms.
+    open: Option<(Span, Document)>,
+}
+
+impl TaskRows {
+    pub(super) fn add(&mut self, record: &FinishedTask) {
+        let (task, version) = (&record.task, Version::of(&record.task));
+        let ms = version.finished_ms;
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|(span, _)| span.last_ms.max(ms) - span.first_ms.min(ms) > SPAN_MS_MAX)
+        {
+            self.close_span();
+        }
+        let (span, document) = self.open.get_or_insert_with(|| {
+            (Span { first_ms: ms, last_ms: ms, ..Span::default() }, Document::default())
+        });
+        (span.first_ms, span.last_ms) = (span.first_ms.min(ms), span.last_ms.max(ms));
+        span.tasks.push((task.id, task.submitted_ms));
+        document.add_task(task);
+        self.rows.tallies.count(task);
+        if record.is_revised {
+            self.rows.revisions.push((task.id, version));
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Rows {
+        self.close_span();
+        self.rows
+    }
+
+    fn close_span(&mut self) {
+        self.rows
+            .spans
+            .extend(self.open.take().map(|(span, document)| Span { terms: document.finish(), ..span }));
     }
 }
 

@@ -81,7 +81,12 @@ impl Drop for Bucket {
 
 /// Returns the lines of a data file, and nothing for other bytes.
 pub(super) fn unzip(file: &[u8]) -> String {
-    format::texts(file).flatten().map(|(_, text)| text).collect()
+    let mut text = String::new();
+    let _ = format::read_blocks(file, |_, lines| {
+        text.push_str(lines);
+        Ok(())
+    });
+    text
 }
 
 fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {

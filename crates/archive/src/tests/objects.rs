@@ -15,7 +15,8 @@ fn offer(fixture: &Fixture) {
 }
 
 fn store(bucket: &Bucket, id: u64, at_ms: u64) -> String {
-    let file = Encoder::default().encode(Rows::Tasks(vec![finished(id.into(), Failed, at_ms)])).unwrap();
+    let file =
+        Encoder::default().encode(Rows::Tasks(vec![finished(id.into(), Failed, at_ms)]), |_| ()).unwrap();
     let name = task_file(CLUSTER, at_ms, false).to_string();
     bucket.state().objects.insert(name.clone(), file.bytes.to_vec());
     name
@@ -138,7 +139,7 @@ async fn a_batch_that_is_stored_both_in_parts_and_whole_counts_once() {
     // Release 0.3 repeats the batch like this.
     for rows in [Rows::Tasks(all), Rows::Gaps(vec![gap])] {
         let name = FileName { stream: rows.stream(), ..task_file(CLUSTER, NOW_MS, false) };
-        let file = Encoder::default().encode(rows).unwrap();
+        let file = Encoder::default().encode(rows, |_| ()).unwrap();
         bucket.state().objects.insert(name.to_string(), file.bytes.to_vec());
     }
     assert_eq!((bucket.column("tasks", "finished_ms").len(), bucket.column("gaps", "tasks").len()), (16, 2));

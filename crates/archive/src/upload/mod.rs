@@ -31,9 +31,7 @@ impl Upload {
     /// Encodes `rows` on another thread, so that queries are not delayed.
     async fn encode(context: &Context, name: FileName, rows: Rows) -> Result<Self, Error> {
         let encode = move || {
-            let Encoded { bytes, blocks } = Encoder::default().encode(rows)?;
-            let blocks =
-                blocks.into_iter().map(|block| (block.range, index::Rows::of(&block.rows))).collect();
+            let Encoded { bytes, blocks } = Encoder::default().encode(rows, index::Rows::of)?;
             Ok(Self { name, bytes, blocks })
         };
         within("encoding", context.blocking.run(encode)).await?

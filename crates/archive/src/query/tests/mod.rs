@@ -73,7 +73,7 @@ impl Fixture {
     }
 
     /// Writes a file as another node would.
-    fn plant(&self, cluster: ClusterId, at_ms: u64, rows: format::Rows) -> (FileName, format::Encoded) {
+    fn plant(&self, cluster: ClusterId, at_ms: u64, rows: format::Rows) -> (FileName, format::Encoded<Rows>) {
         let (stream, writer) = match &rows {
             format::Rows::Tasks(_) => (Stream::Tasks, Writer::Leader(Epoch(1))),
             format::Rows::Gaps(_) => (Stream::Gaps, Writer::Leader(Epoch(1))),
@@ -81,7 +81,7 @@ impl Fixture {
             format::Rows::Audit(_) => (Stream::Audit, Writer::Node("n1".parse().unwrap())),
         };
         let name = FileName { cluster, stream, at_ms, writer, is_bulk: false };
-        let encoded = Encoder::default().encode(rows).unwrap();
+        let encoded = Encoder::default().encode(rows, Rows::of).unwrap();
         fs::create_dir_all(self.path(&name).parent().unwrap()).unwrap();
         fs::write(self.path(&name), &encoded.bytes).unwrap();
         (name, encoded)
@@ -90,9 +90,7 @@ impl Fixture {
     /// Writes a file as this node would.
     async fn write(&self, at_ms: u64, tasks: Vec<FinishedTask>) -> FileName {
         let (name, encoded) = self.plant(CLUSTER, at_ms, format::Rows::Tasks(tasks));
-        let blocks =
-            encoded.blocks.iter().map(|block| (block.range.clone(), Rows::of(&block.rows))).collect();
-        self.index.added(name.clone(), encoded.bytes.len() as u64, blocks).await;
+        self.index.added(name.clone(), encoded.bytes.len() as u64, encoded.blocks).await;
         name
     }
 

@@ -9,6 +9,38 @@ use super::*;
 use crate::index::HOUR_MS;
 
 #[tokio::test(start_paused = true)]
+async fn a_block_whose_records_are_not_sorted_is_searched_completely() {
+    let node = Fixture::new().await;
+    let age_ms = |n: u64| n * 7 % 20 * 9_000;
+    let mut text = String::new();
+    for n in 1..=20 {
+        let rows = format::Rows::Tasks(vec![task(n, Succeeded, NOW_MS - age_ms(n))]);
+        text += &format::inflate(&Encoder::default().encode(rows, |_| ()).unwrap().bytes).unwrap();
+    }
+    // Another tool has rewritten the file.
+    let (name, _) = node.plant(CLUSTER, NOW_MS, format::Rows::Tasks(Vec::new()));
+    let mut file = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    std::io::Write::write_all(&mut file, text.as_bytes()).unwrap();
+    fs::write(node.path(&name), file.finish().unwrap()).unwrap();
+    node.index.confirm().await.unwrap();
+
+    let mut numbers: Vec<u64> = (1..=20).collect();
+    numbers.sort_by_key(|n| age_ms(*n));
+    let expected: Vec<_> = numbers.iter().map(|n| (id(*n), Succeeded)).collect();
+    assert_eq!(node.list(ListFilter { limit: Some(3), ..ListFilter::default() }).await, expected);
+    for n in numbers {
+        let ms = NOW_MS - age_ms(n);
+        let filter =
+            ListFilter { ended_since_ms: Some(ms), ended_until_ms: Some(ms + 1), ..ListFilter::default() };
+        assert_eq!(
+            (node.list(filter).await, node.state(n).await),
+            (vec![(id(n), Succeeded)], Some(Succeeded))
+        );
+    }
+    assert_eq!(node.status().records, 20);
+}
+
+#[tokio::test(start_paused = true)]
 async fn lists_merge_blocks_that_overlap_in_time() {
     let node = Fixture::new().await;
     // Several tasks finish in the same millisecond, and each file covers the whole period of 11 minutes.
