@@ -87,12 +87,21 @@ pub struct Selection {
     pub gap: Option<Gap>,
 }
 
+/// A task in the backlog. It has all that the confirmation of a batch needs, because loading thousands of tasks delays dispatch.
+#[derive(Clone, Copy, Debug)]
+struct Waiting {
+    /// The size of the task in the log.
+    bytes: u64,
+    account: Account,
+    finished_ms: u64,
+}
+
 /// The backlog of a leader that has an archive.
 #[derive(Debug)]
 pub(super) struct Unarchived {
     bytes_max: u64,
-    /// The size of each task in the log, by its number and ID.
-    tasks: BTreeMap<(u64, TaskId), u64>,
+    /// The tasks, by their numbers and IDs.
+    tasks: BTreeMap<(u64, TaskId), Waiting>,
     bytes: Shares,
     next: u64,
     progress: Progress,
@@ -110,27 +119,28 @@ pub(super) struct Unarchived {
 impl Unarchived {
     /// Numbers and adds a task, unless it has a number, may still run or is a decision.
     pub(super) fn add(&mut self, task: &mut Task) {
-        if needs_number(task) {
+        if let Some(finished_ms) = task.finished_ms.filter(|_| needs_number(task)) {
             self.remove(task);
             task.archive = self.next;
             self.next += 1;
-            self.tasks.insert((task.archive, task.id), 0);
+            let waiting = Waiting { bytes: 0, account: Account::of(task), finished_ms };
+            self.tasks.insert((task.archive, task.id), waiting);
         }
     }
 
     /// Removes a task. Returns true if it was waiting.
     pub(super) fn remove(&mut self, task: &Task) -> bool {
-        self.weigh(task, 0);
-        self.tasks.remove(&(task.archive, task.id)).is_some()
+        let Some(waiting) = self.tasks.remove(&(task.archive, task.id)) else { return false };
+        self.bytes.remove(waiting.account, waiting.bytes as usize);
+        true
     }
 
     /// Sets the size of a task in the log, if the task is waiting.
     pub(super) fn weigh(&mut self, task: &Task, bytes: u64) {
-        if let Some(known) = self.tasks.get_mut(&(task.archive, task.id)) {
-            let account = Account::of(task);
-            self.bytes.add(account, bytes as usize);
-            self.bytes.remove(account, *known as usize);
-            *known = bytes;
+        if let Some(waiting) = self.tasks.get_mut(&(task.archive, task.id)) {
+            self.bytes.add(waiting.account, bytes as usize);
+            self.bytes.remove(waiting.account, waiting.bytes as usize);
+            waiting.bytes = bytes;
         }
     }
 
@@ -167,7 +177,7 @@ impl Unarchived {
 
     fn numbered(&self, numbers: RangeInclusive<u64>) -> impl Iterator<Item = ((u64, TaskId), u64)> {
         let tasks = self.tasks.range((*numbers.start(), TaskId::from_u128(0))..);
-        tasks.map(|(key, bytes)| (*key, *bytes)).take_while(move |((number, _), _)| number <= numbers.end())
+        tasks.map(|(key, it)| (*key, it.bytes)).take_while(move |((number, _), _)| number <= numbers.end())
     }
 
     /// Returns the first tasks with these numbers that fit into a batch of `bytes_max`, and at least one if there is any.
@@ -202,12 +212,14 @@ impl Database {
         if is_new {
             progress.tracked_since_ms = Some(self.wall_ms);
         }
-        let finished = self.finished.sizes().filter_map(|((_, id), bytes)| Some((self.get(id)?, bytes)));
+        let finished = self.finished.sizes().filter_map(|((at, id), bytes)| Some((self.get(id)?, at, bytes)));
         let mut shares = Shares::default();
         let tasks: BTreeMap<_, _> = finished
-            .filter(|(task, _)| task.archive > progress.through || needs_number(task))
-            .inspect(|(task, bytes)| shares.add(Account::of(task), *bytes as usize))
-            .map(|(task, bytes)| ((task.archive, task.id), bytes))
+            .filter(|(task, ..)| task.archive > progress.through || needs_number(task))
+            .map(|(task, finished_ms, bytes)| {
+                ((task.archive, task.id), Waiting { bytes, account: Account::of(task), finished_ms })
+            })
+            .inspect(|(_, waiting)| shares.add(waiting.account, waiting.bytes as usize))
             .collect();
         let highest = tasks.last_key_value().map_or(0, |((number, _), _)| *number);
         self.unarchived = Some(Box::new(Unarchived {
@@ -322,12 +334,9 @@ impl Database {
         let Some(open) = backlog.progress.open.take_if(|open| open.id == id) else { return };
         backlog.progress.through = open.last;
         let numbers = (1, TaskId::from_u128(0))..(open.last + 1, TaskId::from_u128(0));
-        for ((_, id), bytes) in backlog.tasks.extract_if(numbers, |_, _| true) {
-            let Some(task) = self.tasks.get(id.as_u128()) else { continue };
-            backlog.bytes.remove(Account::of(task), bytes as usize);
-            if let Some(end) = purgeable(task) {
-                self.finished.archived(end);
-            }
+        for ((_, id), waiting) in backlog.tasks.extract_if(numbers, |_, _| true) {
+            backlog.bytes.remove(waiting.account, waiting.bytes as usize);
+            self.finished.archived((waiting.finished_ms, id));
         }
         backlog.is_holding &= !backlog.tasks.is_empty();
         self.save_progress();

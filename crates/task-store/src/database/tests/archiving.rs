@@ -128,6 +128,7 @@ proptest! {
             }
         }
         cluster.drain();
+        prop_assert_eq!(cluster.db.archive_backlog().map(|it| (it.tasks, it.bytes)), Some((0, 0)));
         let rows = cluster.rows();
         prop_assert!(rows.windows(2).all(|pair| pair[0] != pair[1]), "{rows:?}");
         prop_assert_eq!(rows.into_iter().collect::<BTreeMap<_, _>>(), latest);
