@@ -3,15 +3,18 @@
 import os
 import re
 import signal
+import socket
 import stat
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 import shop
 from processes import WORKER, Dev, Worker, binary, environment, until
 from taskd_worker import App, Status, TaskFailed
+from taskd_worker._worker.dev import _configure
 
 
 def run(directory: Path, *command: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -81,6 +84,18 @@ def test_a_second_worker_has_labels_and_leaves_schedules_unchanged(app: App, dev
         assert handle.result(30) == 3
     assert dev.get(f"/v1/tasks/{handle.id}")["attempts"][0]["node"].startswith("second")
     assert dev.get("/v1/schedules/shop-new-year") == before
+
+
+def test_dev_reserves_its_ports_before_the_node_listens(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        _configure(tmp_path, 0, stack)
+        ports = re.findall(
+            r'^listen = "127.0.0.1:(\d+)"', (tmp_path / "taskd.toml").read_text(), re.MULTILINE
+        )
+        assert len(set(ports)) == 2
+        for port in ports:
+            with socket.socket() as other, pytest.raises(OSError, match="in use"):
+                other.bind(("127.0.0.1", int(port)))
 
 
 def test_dev_is_private_and_needs_no_settings(dev: Dev) -> None:

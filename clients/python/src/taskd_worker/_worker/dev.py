@@ -72,7 +72,7 @@ def running_node(port: int) -> Iterator[Node]:
     with ExitStack() as stack:
         try:
             _lock(directory, stack)
-            http_port = _configure(directory, port)
+            http_port = _configure(directory, port, stack)
             process = _spawn(binary, directory)
         except OSError as error:
             raise DevError(f"cannot start the development node: {error}") from None
@@ -112,11 +112,20 @@ def _lock(directory: Path, stack: ExitStack) -> None:
         ) from None
 
 
-def _configure(directory: Path, port: int) -> int:
+def _reserve(port: int, stack: ExitStack) -> int:
+    """Keeps Linux from choosing a port for another socket. The node can still listen on it."""
+    sock = stack.enter_context(socket.socket())
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    try:
+        sock.bind(("127.0.0.1", port))
+    except OSError as error:
+        raise OSError(f"cannot listen on 127.0.0.1:{port}: {error.strerror}") from None
+    return int(sock.getsockname()[1])
+
+
+def _configure(directory: Path, port: int, stack: ExitStack) -> int:
     """Writes the node's files, and returns its HTTP port."""
-    with socket.create_server(("127.0.0.1", port)) as http, socket.create_server(("127.0.0.1", 0)) as rpc:
-        http_port: int = http.getsockname()[1]
-        rpc_port = rpc.getsockname()[1]
+    http_port, rpc_port = _reserve(port, stack), _reserve(0, stack)
     # Commands such as `taskd snapshot save` need an absolute path, but TOML cannot represent every path.
     data_dir = _json.dumps(str(directory / "data") if str(directory).isprintable() else "data")
     config = _CONFIG.format(rpc_port=rpc_port, http_port=http_port, socket=DEV_SOCKET, data_dir=data_dir)
