@@ -87,14 +87,19 @@ class Sender:
         self._pending.append(encode(*message))
         with self._lock:
             self._write()
-        self._flush()
+        self.flush()
 
     def post(self, messages: Iterable[Message]) -> None:
-        """Writes the messages together, or leaves them to a thread that is already writing."""
-        self._pending.extend([encode(*message) for message in messages])
-        self._flush()
+        """Queues and flushes the messages."""
+        self.queue(messages)
+        self.flush()
 
-    def _flush(self) -> None:
+    def queue(self, messages: Iterable[Message]) -> None:
+        """Adds the messages to the next write."""
+        self._pending.extend([encode(*message) for message in messages])
+
+    def flush(self) -> None:
+        """Writes the queued messages together, or leaves them to a thread that is already writing."""
         # Every thread checks again after it has released the lock, so no message is left behind.
         while self._pending and not self._is_writing and self._lock.acquire(blocking=False):
             try:
