@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import logging
 import traceback
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,8 @@ _DECLINE_SECONDS_MAX = 60
 # The fields of an end in the worker protocol, without `attempt`.
 End = dict[str, Any]
 
+_NO_HOOKS = nullcontext()
+
 
 def is_async(app: App, kind: str) -> bool:
     task = app._tasks.get(kind)
@@ -40,30 +42,30 @@ def is_async(app: App, kind: str) -> bool:
 def run(app: App, context: Context) -> End:
     """Runs a handler that is not async."""
     attempt = _Attempt(app, context)
-    with attempt, ExitStack() as hooks:
+    with attempt:
         invocation = attempt.prepare()
-        if attempt.cleans_connections:
-            hooks.enter_context(_django_db.in_this_thread(context))
-        attempt.enter_hooks(hooks)
-        value = invocation.call()
-        # A decorator can hide that a function is async.
-        if inspect.iscoroutine(value):
-            if attempt.cleans_connections:
-                hooks.enter_context(_django_db.in_shared_thread())
-            value = asyncio.run(value)
-        attempt.succeed(invocation, value)
+        with attempt.hook_stack() as hooks:
+            if hooks:
+                attempt.enter_hooks(hooks, _django_db.in_this_thread(context))
+            value = invocation.call()
+            # A decorator can hide that a function is async.
+            if inspect.iscoroutine(value):
+                if hooks and attempt.cleans_connections:
+                    hooks.enter_context(_django_db.in_shared_thread())
+                value = asyncio.run(value)
+            attempt.succeed(invocation, value)
     return attempt.end
 
 
 async def arun(app: App, context: Context) -> End:
     """Runs an async handler."""
     attempt = _Attempt(app, context)
-    with attempt, ExitStack() as hooks:
+    with attempt:
         invocation = attempt.prepare()
-        if attempt.cleans_connections:
-            hooks.enter_context(_django_db.in_shared_thread())
-        attempt.enter_hooks(hooks)
-        attempt.succeed(invocation, await invocation.call())
+        with attempt.hook_stack() as hooks:
+            if hooks:
+                attempt.enter_hooks(hooks, _django_db.in_shared_thread())
+            attempt.succeed(invocation, await invocation.call())
     return attempt.end
 
 
@@ -83,7 +85,7 @@ class _Attempt:
         self._name = context.kind
         self._retry = RETRY_ALL
         self._is_test = app._transport is not app._client
-        self._scopes = ExitStack()
+        self._scope: AbstractContextManager[None] | None = None
         # In a test, closing a connection would abort the transaction of the test case.
         self.cleans_connections = not self._is_test and _django_db.is_used()
 
@@ -102,7 +104,8 @@ class _Attempt:
             return True
         finally:
             current.reset(self._token)
-            self._scopes.close()
+            if self._scope:
+                self._scope.__exit__(None, None, None)
 
     def prepare(self) -> Invocation:
         context = self._context
@@ -116,10 +119,18 @@ class _Attempt:
             return invocation
         finally:
             if scope := _sentry.scope(context, self._name):
-                self._scopes.enter_context(scope)
+                scope.__enter__()
+                self._scope = scope
 
-    def enter_hooks(self, stack: ExitStack) -> None:
+    def hook_stack(self) -> AbstractContextManager[ExitStack | None]:
+        """Returns the stack for `enter_hooks`. An empty one would be a noticeable part of a short task."""
+        is_needed = self.cleans_connections or self._context.traceparent or self._app._task_hooks
+        return ExitStack() if is_needed else _NO_HOOKS
+
+    def enter_hooks(self, stack: ExitStack, cleanup: AbstractContextManager[None]) -> None:
         context = self._context
+        if self.cleans_connections:
+            stack.enter_context(cleanup)
         if context.traceparent and (span := _trace.remote_span(context.traceparent)):
             stack.enter_context(span)
         for hook in self._app._task_hooks:

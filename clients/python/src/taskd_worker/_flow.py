@@ -37,7 +37,7 @@ class Pending(Generic[R_co]):
         """Waits for the step and returns its result. Raises `TaskFailed` or `SignalTimeout`."""
         self._replay.wait("all", [self.name])
         plain = self._replay.result(self.name)
-        with self._replay.operation():
+        with self._replay:
             value: R_co = self._decode(plain) if self._decode else plain
         return value
 
@@ -61,7 +61,7 @@ class Flow:
 
     def start(self, name: str, step: Step[R]) -> Pending[R]:
         """Starts a task as a step without waiting for it."""
-        with self._replay.operation():
+        with self._replay:
             call = _single_call(name, step)
             if self._replay.claim(name, call.spec.kind):
                 self._replay.add("steps", {"name": name, "task": _document(name, call)})
@@ -74,7 +74,7 @@ class Flow:
 
     def start_sleep(self, name: str, duration: Duration) -> Pending[None]:
         """Starts a sleep without waiting for it."""
-        with self._replay.operation():
+        with self._replay:
             if self._replay.claim(name, "sleep"):
                 self._replay.add("steps", {"name": name, "sleep_ms": _delay(duration, "duration")})
         return Pending(self._replay, name)
@@ -88,7 +88,7 @@ class Flow:
 
     def start_signal(self, name: str, *, timeout: Duration | None = None) -> Pending[Any]:
         """Starts the wait for a signal without blocking the workflow."""
-        with self._replay.operation():
+        with self._replay:
             if self._replay.claim(name, "signal"):
                 limit = {} if timeout is None else {"timeout_ms": _delay(timeout, "timeout")}
                 self._replay.add("steps", {"name": name, "signal": True, **limit})
@@ -109,7 +109,7 @@ class Flow:
         replay.required.difference_update(members)
         # The TypeScript SDK derives the same name.
         record = "first:" + hashlib.sha256("\n".join(members).encode()).hexdigest()[:32]
-        with replay.operation():
+        with replay:
             if not members:
                 raise ValueError("flow.first() needs at least one step")
             if record not in replay.values:
@@ -120,7 +120,7 @@ class Flow:
     def value(self, name: str, function: Callable[[], R]) -> R:
         """Calls a function once, and records its JSON result of up to 4 KiB for all replays."""
         replay = self._replay
-        with replay.operation():
+        with replay:
             if replay.claim(name, "value"):
                 result = replay.outside(function)
                 replay.record(name, _json.encode(result, f"the value {name!r}", _VALUE_BYTES_MAX))
@@ -132,7 +132,7 @@ class Flow:
 
         With `on="failure"`, it runs only after a failure, a cancellation or a timeout.
         """
-        with self._replay.operation():
+        with self._replay:
             call = _single_call(name, step)
             if on not in ("always", "failure"):
                 raise ValueError(f'invalid on {on!r:.80}: expected "always" or "failure"')
@@ -142,7 +142,7 @@ class Flow:
     def _members(self, steps: Iterable[Pending[R]]) -> list[Pending[R]]:
         # A generator can run any workflow code, whose errors are not those of this operation.
         members = list(steps)
-        with self._replay.operation():
+        with self._replay:
             for member in members:
                 if not (isinstance(member, Pending) and member._replay is self._replay):
                     raise TypeError(f"expected a result of flow.start(), but got {member!r:.80}")
@@ -170,6 +170,6 @@ def _document(name: str, call: Call) -> dict[str, Any]:
     if rejected := options.keys() & {"key", "unique", "debounce", "debounce_max"}:
         option = min(rejected)
         raise ValueError(f"the step {name!r} cannot have the option {option}: add using({option}=None)")
-    document: dict[str, Any] = json.loads(f"{{{call.members(_trace.outgoing())}}}")
+    document: dict[str, Any] = _json.loads(f"{{{call.members(_trace.outgoing())}}}")
     _json.limited(document["payload"], f"the payload of the step {name!r}", WORKFLOW_PAYLOAD_BYTES_MAX)
     return document

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-import json
+import functools
 import socket
 import ssl
 from typing import Any, NamedTuple
 
+from . import _json
 from ._endpoints import Endpoint
 from ._errors import RequestError
 
@@ -33,7 +34,7 @@ class Response(NamedTuple):
     def json(self) -> dict[str, Any]:
         """Returns the body. Raises `OSError` if it is not a JSON object, like other protocol errors."""
         try:
-            value = json.loads(self.body.decode())
+            value = _json.loads(self.body.decode())
         except ValueError:
             value = None
         if not isinstance(value, dict):
@@ -149,11 +150,12 @@ class Parser:
         # Informational responses, which a proxy may send, are skipped.
         while self._status < 200:
             end = buffer.find(b"\r\n\r\n")
-            if not b"HTTP/1.".startswith(buffer[:7]) or (end < 0 and len(buffer) > _HEAD_BYTES_MAX):
-                raise ValueError
             if end < 0:
+                if not b"HTTP/1.".startswith(buffer[:7]) or len(buffer) > _HEAD_BYTES_MAX:
+                    raise ValueError
                 return None
-            self._parse_head(bytes(buffer[: end + 2]).lower())
+            self._status, self.keep_alive, is_chunked, self._length = _parse_head(bytes(buffer[: end + 2]))
+            self._chunks = bytearray() if is_chunked else None
             del buffer[: end + 4]
         if self._chunks is not None:
             return self._parse_chunks(self._chunks)
@@ -161,14 +163,6 @@ class Parser:
             self.keep_alive = False
             return Response(self._status, bytes(buffer)) if at_end else None
         return Response(self._status, bytes(buffer[: self._length])) if len(buffer) >= self._length else None
-
-    def _parse_head(self, head: bytes) -> None:
-        self._status = int(head[9:12])
-        self.keep_alive = head.startswith(b"http/1.1") and b"close" not in _header(head, b"\nconnection:")
-        if b"chunked" in _header(head, b"\ntransfer-encoding:"):
-            self._chunks = bytearray()
-        elif length := _header(head, b"\ncontent-length:"):
-            self._length = int(length)
 
     def _parse_chunks(self, body: bytearray) -> Response | None:
         buffer = self._buffer
@@ -183,6 +177,19 @@ class Parser:
             body += buffer[line + 2 : line + 2 + size]
             del buffer[: line + size + 4]
         return None
+
+
+# A node's responses to similar requests have the same head for one second.
+@functools.lru_cache(maxsize=16)
+def _parse_head(head: bytes) -> tuple[int, bool, bool, int | None]:
+    """Returns the status, whether the connection stays open, whether the body is chunked, and its length."""
+    if not head.startswith(b"HTTP/1."):
+        raise ValueError
+    head = head.lower()
+    keep_alive = head.startswith(b"http/1.1") and b"close" not in _header(head, b"\nconnection:")
+    is_chunked = b"chunked" in _header(head, b"\ntransfer-encoding:")
+    length = b"" if is_chunked else _header(head, b"\ncontent-length:")
+    return int(head[9:12]), keep_alive, is_chunked, int(length) if length else None
 
 
 def _header(head: bytes, name: bytes) -> bytes:

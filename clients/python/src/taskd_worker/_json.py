@@ -2,7 +2,7 @@
 
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 # The cluster's limit for a payload and for a result.
@@ -14,9 +14,45 @@ _DEPTH_MAX = 100
 # Python refuses to parse integers with more than 4,300 digits.
 _INTEGER_BITS_MAX = 14_000
 
-dumps: Callable[[Any], str] = json.JSONEncoder(
-    ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")
-).encode
+_decode_prefix = json.JSONDecoder().raw_decode
+
+
+def _encoder() -> Callable[[Any, int], Iterable[str]]:
+    """Returns a reusable encoder. For a small value, `json.dumps` spends most of its time creating one."""
+    public = json.JSONEncoder(
+        ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":")
+    )
+    try:
+        create = json.encoder.c_make_encoder  # type: ignore[attr-defined]
+        native: Callable[[Any, int], Iterable[str]] = create(
+            None, public.default, json.encoder.encode_basestring, None, ":", ",", False, False, False
+        )
+        # The accelerator is undocumented, so it is used only if it behaves as expected.
+        sample = {"é": [1.5, None], "a": {}}
+        if "".join(native(sample, 0)) == public.encode(sample):
+            return native
+    except (AttributeError, TypeError):
+        pass
+    return lambda value, _: [public.encode(value)]
+
+
+_encode = _encoder()
+
+
+def dumps(value: object) -> str:
+    """Returns compact JSON, without the checks of `encode`."""
+    return "".join(_encode(value, 0))
+
+
+def loads(text: str) -> Any:
+    """Parses like `json.loads`, which spends much of its time looking for surrounding whitespace."""
+    try:
+        value, end = _decode_prefix(text)
+        if end == len(text) or text[end:] == "\n":
+            return value
+    except ValueError:
+        pass
+    return json.loads(text)
 
 
 class _Invalid(Exception):
@@ -33,6 +69,16 @@ def check(value: object, subject: str) -> None:
         path = "".join(f"[{key!r:.40}]" for key in error.path[::-1][:8])
         where = f"the value at {path}" if path else "it"
         raise TypeError(f"{subject} is not JSON: {where} {error.problem}") from None
+
+
+def are_valid(values: Iterable[object]) -> bool:
+    """Returns true if all values pass `check`."""
+    try:
+        for value in values:
+            _check(value, _DEPTH_MAX)
+    except _Invalid:
+        return False
+    return True
 
 
 def encode(value: object, subject: str, bytes_max: int = VALUE_BYTES_MAX) -> str:

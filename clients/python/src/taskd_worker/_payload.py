@@ -1,9 +1,8 @@
 """Reads the payload of an attempt."""
 
-import json
 from typing import Any, NamedTuple
 
-from . import _trace
+from . import _json, _trace
 from ._context import Context
 from ._errors import Fail
 
@@ -28,7 +27,7 @@ class Payload(NamedTuple):
 def read(context: Context) -> Payload:
     """Returns the arguments, and stores the headers and the trace context in `context`. Raises `Fail`."""
     try:
-        payload = json.loads(context._start["payload"] or "{}")
+        payload = _json.loads(context._start["payload"] or "{}")
     except (ValueError, RecursionError) as error:
         raise Fail(f"the payload is not JSON: {error}") from None
     args = kwargs = None
@@ -36,8 +35,8 @@ def read(context: Context) -> Payload:
         args, kwargs = payload.get("args", []), payload.get("kwargs", {})
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         raise Fail(f"invalid payload: expected {_SHAPE}")
-    keys = payload.keys()
-    if not keys & {"args", "kwargs"} and (unknown := keys - {"headers", "pass", "traceparent"}):
+    has_arguments = "args" in payload or "kwargs" in payload
+    if not has_arguments and (unknown := payload.keys() - {"headers", "pass", "traceparent"}):
         raise Fail(f"invalid payload: expected {_SHAPE}, but found the key {min(unknown)!r:.40}")
     if _trace.is_valid(traceparent := payload.get("traceparent")):
         context.traceparent = traceparent

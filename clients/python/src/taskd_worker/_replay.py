@@ -9,7 +9,6 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any, Literal, NoReturn, TypeVar
 
@@ -79,13 +78,12 @@ class Replay:
             warn_once(f"a workflow {self._kind} has used half of its 1,000 steps or its 2 MiB of history")
         return self._decision
 
-    @contextmanager
-    def operation(self) -> Iterator[None]:
-        """Runs a part of a flow method. The function cannot mistake its errors for those of a step."""
+    def __enter__(self) -> None:
+        """Begins a part of a flow method, whose errors the function must not mistake for those of a step."""
         self._check_open()
-        try:
-            yield
-        except Exception as error:  # noqa: BLE001 - `decide` raises it
+
+    def __exit__(self, _type: object, error: BaseException | None, _frames: object) -> None:
+        if isinstance(error, Exception):
             self.abort(error)
 
     def abort(self, error: Exception) -> NoReturn:

@@ -1,7 +1,6 @@
 """Encodes results leniently, because failing a task whose work is done invites a second run."""
 
 import dataclasses
-import json
 import math
 import numbers
 from collections.abc import AsyncGenerator, Awaitable, Generator, Mapping, Sequence, ValuesView
@@ -37,7 +36,7 @@ def encode(value: object, subject: str) -> str:
 
 def decode(text: str | None) -> Any:
     """Parses a result. Raises `TypeError` if the worker could not encode it."""
-    value = json.loads(text or "null")
+    value = _json.loads(text or "null")
     if isinstance(value, dict) and value.keys() == {_UNSERIALIZABLE}:
         raise TypeError(value[_UNSERIALIZABLE])
     return value

@@ -66,7 +66,11 @@ class Signature:
         """The parameters that templates can refer to."""
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any], piped: bool = False) -> Arguments:
-        if piped and self._typed and self._bind(len(args) + 1, *kwargs).positional[0] is None:
+        if not self._typed:
+            self._bind(len(args) + piped, *kwargs)
+            if _json.are_valid(args) and (not kwargs or _json.are_valid(kwargs.values())):
+                return list(args), dict(kwargs)
+        elif piped and self._bind(len(args) + 1, *kwargs).positional[0] is None:
             raise TypeError(f"cannot find the piped parameter of {self._name}: {_INJECTED_HINT}")
         try:
             return self._convert(self._encode, args, kwargs, piped)
@@ -106,7 +110,7 @@ class Signature:
     def encode_result(self, value: object) -> str | None:
         if value is None:
             return None
-        if codec := self._codec("return"):
+        if self._typed and (codec := self._codec("return")):
             try:
                 value = codec.encode(value)
             except Exception as error:  # noqa: BLE001 - a validator must not fail finished work
@@ -114,7 +118,7 @@ class Signature:
         return _results.encode(value, f"the result of {self._name}")
 
     def decode_result(self, value: object) -> Any:
-        codec = self._codec("return")
+        codec = self._typed and self._codec("return")
         return codec.decode(value) if codec else value
 
     def _convert(

@@ -41,7 +41,7 @@ class _Batch:
     """Concurrent `aresult` calls that share their requests, so that `gather` needs few connections."""
 
     def __init__(self, key: tuple[Transport, asyncio.AbstractEventLoop]) -> None:
-        self.waiters: dict[asyncio.Future[Outcome], str] = {}
+        self.waiters: dict[asyncio.Future[Outcome | None], str] = {}
         self.task = asyncio.create_task(self._run(key[0]))
         self._key = key
         self.task.add_done_callback(lambda _: self._close())
@@ -74,12 +74,19 @@ async def shared_outcome(transport: Transport, id: str, timeout: float | None) -
     batch = _open_batches.get((transport, loop))
     if batch is None or not 0 < len(batch.waiters) < IDS_MAX:
         batch = _open_batches[transport, loop] = _Batch((transport, loop))
-    future: asyncio.Future[Outcome] = loop.create_future()
+    future: asyncio.Future[Outcome | None] = loop.create_future()
     batch.waiters[future] = id
+    timer = None if timeout is None else loop.call_later(timeout, _expire, future)
     try:
-        await asyncio.wait([future], timeout=timeout)
-        return future.result() if future.done() else None
+        return await future
     finally:
+        if timer:
+            timer.cancel()
         del batch.waiters[future]
         if not batch.waiters:
             batch.task.cancel()
+
+
+def _expire(future: asyncio.Future[Outcome | None]) -> None:
+    if not future.done():
+        future.set_result(None)

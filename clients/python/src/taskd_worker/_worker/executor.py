@@ -120,6 +120,8 @@ class Executor(ABC):
         if os.getpid() != self._pid:
             # A process that the handler forked has returned from the handler.
             os._exit(0)
+        if work.is_alone():
+            return False
         weakest = weakest_awaited(work, end)
         return work.hold() >= weakest or (work.has_spawned and weakest is Hold.IF_FAILED)
 
@@ -180,7 +182,7 @@ class Executor(ABC):
         del self.running[work.key]
         messages: list[Message] = []
         is_stopped = work.context.cancelled
-        if work.hold() or (work.has_spawned and not is_stopped):
+        if not work.is_alone() and (work.hold() or (work.has_spawned and not is_stopped)):
             pids = work.subprocesses()
             if pids and not is_stopped:
                 self.children.release(pids)

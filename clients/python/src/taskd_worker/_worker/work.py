@@ -65,6 +65,10 @@ class Work:
         """Returns the subprocesses that are not known to have exited."""
         return list(self._pids.copy().values())
 
+    def is_alone(self) -> bool:
+        """Returns true if nothing but the handler can be running, which is the usual case."""
+        return not (self._probes or self.has_spawned)
+
     def hold(self) -> Hold:
         """Returns the strongest hold of the unfinished work, apart from orphaned processes."""
         return self._strongest()[0] if self._probes else Hold.NEVER
