@@ -255,13 +255,61 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
     assert [failure(ledger, id).state for id in (cancelled, lost)] == ["cancelled", "cancelled"]
     assert "not confirmed" in failure(ledger, at_most_once).message
     assert f"task {repeatable} may run twice" in relay.output() and f"task {received}" not in relay.output()
-    assert f"task {unique} may run twice" in relay.output() and "repeating 4 unconfirmed" in relay.output()
+    assert f"task {unique}" not in relay.output() and "repeating 4 unconfirmed" in relay.output()
     assert {task["id"] for task in tasks(node, f"{ledger.app}.note")} == {
         received,
         cancelled,
         repeatable,
         unique,
     }
+
+
+def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    kind = f"{ledger.app}.note"
+
+    def kill_relay(body: bytes) -> bool:
+        if b'"existing"' in body:
+            relay.signal(signal.SIGKILL)
+        return b'"existing"' in body
+
+    def debounce(value: str, delay: str) -> str:
+        task = {"kind": kind, "worker": True, "payload": json.dumps({"args": [value]})}
+        return str(node.post("/v1/tasks", {**task, "unique": "u", "debounce": delay})["id"])
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
+    first = debounce("first", "1h")
+    row = ledger.add("row", unique="u", debounce="1h", on_lost="fail")
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    relay.wait()
+    assert ledger.states() == {"ready": 1}
+
+    # The repetition neither replaces newer arguments nor restarts the delay.
+    assert debounce("newer", "1ms") == first
+    ledger.expire_lease()
+    relay = ledger.start("relay")
+    ledger.wait_for(sent=1)
+    worker = ledger.start("run")
+    assert ledger.result(row) == "newer"
+
+    # A repetition after the task has finished queues nothing.
+    ledger.sql("UPDATE taskd_outbox SET state = 'ready', task_id = NULL, done_at = NULL")
+    ledger.wait_for(sent=1)
+    assert ledger.sql("SELECT task_id FROM taskd_outbox") == [(first,)]
+    assert (ledger.result(row), [task["id"] for task in tasks(node, kind)]) == ("newer", [first])
+    assert "repeating 1 unconfirmed" in relay.output() and "twice" not in relay.output() + worker.output()
+
+
+def test_unconfirmed_merged_row_without_retained_ids(
+    stack: contextlib.ExitStack, ledger: Ledger, node: Node
+) -> None:
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    # A cluster below feature level 4 omits this field.
+    proxy.rewrite = lambda body: body.replace(b'"retained_ms"', b'"ignored"')
+    row = ledger.add("unique", unique="u")
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '1 s'")
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.wait_for(sent=1)
+    assert f"task {row} may run twice" in relay.output()
 
 
 def test_unconfirmed_rows_within_the_retention_of_ids(

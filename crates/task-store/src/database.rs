@@ -2,6 +2,7 @@
 
 mod accounts;
 mod ages;
+mod aliases;
 mod budget;
 mod entries;
 mod events;
@@ -41,6 +42,7 @@ use proto::{Epoch, TaskId};
 
 use self::accounts::Accounts;
 use self::ages::Ages;
+use self::aliases::Aliases;
 use self::entries::Entries;
 use self::failures::Failures;
 use self::finished::Finished;
@@ -60,6 +62,7 @@ use crate::shares::EvictionQueue;
 use crate::tally::Tally;
 
 pub use self::accounts::Balance;
+pub use self::aliases::Aliased;
 pub use self::events::{EventCursor, MissedTicks, TaskEvent};
 pub use self::holds::{FRESH, READER, WAITER};
 pub use self::listing::Cursor;
@@ -92,6 +95,7 @@ pub struct Database {
     /// Number of bytes that `kept_keys` occupy in the log.
     kept_bytes: u64,
     purged: Box<Purged>,
+    aliases: Box<Aliases>,
     term: holds::Term,
     keys_dirty: BTreeSet<u128>,
     keys_buried: Vec<(u128, u64)>,
@@ -187,6 +191,7 @@ impl Database {
         self.settings.begin(term);
         self.purged.begin(term);
         self.begin_entries(term);
+        self.begin_aliases();
         self.begin_last_results();
     }
 

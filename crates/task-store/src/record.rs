@@ -36,6 +36,7 @@ pub use self::entry::Owner;
 pub(crate) use self::entry::{Part, part_key, part_number};
 pub(crate) use self::final_states::{FinalStates, final_states_key, final_states_page, purged_view};
 pub use self::fingerprint::Fingerprint;
+pub(crate) use self::fingerprint::OwnerDigest;
 pub(crate) use self::hook::needs_hook;
 pub use self::hook::{has_own_hook, hook_key, hook_of};
 pub use self::keys::{backfill_task, boot_task, hook_task, node_key, schedule_key, tick_task, unique_key};

@@ -37,7 +37,7 @@ interface Hooks {
   check(): Promise<void>;
   /** Returns true if the cluster confirms that the token may submit the kind. */
   isGranted(kind: string): Promise<boolean>;
-  /** Returns a time such that the cluster still knows every task that has finished within it. */
+  /** Returns a time such that the cluster still knows every ID that was submitted within it. */
   retainedMs(): Promise<number>;
 }
 
@@ -115,13 +115,13 @@ export class Delivery {
     const finished = new Set(old.filter((id) => found.has(id) && !inDoubt.has(id)));
     await this.#table.markSent(Object.fromEntries(Array.from(finished, (id) => [id, id])));
     // This must follow the lookup, because the cluster keeps purging.
-    const retainedMs = inDoubt.size > 0 && this.#hooks ? await this.#hooks.retainedMs() : 0;
+    const retainedMs = repeated.length > 0 && this.#hooks ? await this.#hooks.retainedMs() : 0;
     for (const { id, doubt_ms } of rows) if (doubt_ms + MARGIN_MS < retainedMs) inDoubt.delete(id);
     const tasks: Task[] = [];
     const errors: [string, string][] = [];
     for (const row of rows.filter(({ id }) => !finished.has(id))) {
       try {
-        tasks.push({ row, body: this.#submission(row, inDoubt.has(row.id)) });
+        tasks.push({ row, body: this.#submission(row, inDoubt.has(row.id), retainedMs) });
       } catch (error) {
         errors.push([row.id, messageOf(error)]);
       }
@@ -131,7 +131,8 @@ export class Delivery {
   }
 
   /** Throws an error if the row cannot be submitted. */
-  #submission({ id, kind, document, late_ms, doubt_ms }: Claimed, isInDoubt: boolean): string {
+  #submission(row: Claimed, isInDoubt: boolean, retainedMs: number): string {
+    const { id, kind, document, late_ms, doubt_ms } = row;
     if (document === null) throw new Error(`the document is larger than ${BATCH_BYTES_MAX} bytes`);
     const task = JSON.parse(document) as Record<string, unknown> | null;
     // Write access to the table must not be sufficient to run commands with the relay's token.
@@ -139,7 +140,8 @@ export class Delivery {
       throw new Error("the document is not a single worker task of the row's kind");
     if (isInDoubt && task.on_lost === "fail") throw new Error(`${IN_DOUBT}; on_lost forbids a second run`);
     if (isInDoubt) this.#log("warning", `task ${id} may run twice: ${IN_DOUBT}`);
-    else if (doubt_ms !== 0 && "unique" in task) this.#log("warning", `task ${id} may run twice: ${MERGED}`);
+    else if (doubt_ms > retainedMs && "unique" in task)
+      this.#log("warning", `task ${id} may run twice: ${MERGED}`);
     if ("delay" in task) task.delay = `${Math.max(Math.round(-late_ms), 0)}ms`;
     return JSON.stringify({ ...task, id });
   }

@@ -8,7 +8,7 @@ use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
 use proto::{TaskId, job, level};
-use task_store::{FRESH, Task, Transition, hook_task, record_bytes, rules_bytes};
+use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
 use super::unique::record_growth;
@@ -231,17 +231,16 @@ impl Engine {
                 Submitted::Refused(error) => {
                     self.rejections.push(self.rejection_reason(error, &submission.spec))
                 }
-                // The client may wait for the task next.
-                Submitted::Existing { id, .. } => self.db.hold(*id, FRESH),
+                Submitted::Existing { id, .. } => self.note_existing(now, &submission, *id),
                 Submitted::Accepted { .. } => {}
             }
             self.effects.extend(body.map(Effect::DeleteBody));
             return response;
         }
-        let Submission { id, spec } = submission;
-        if let Some(waiting) = self.db.waiting_duplicate(&spec) {
-            return self.merge(now, waiting.id(), spec, body);
+        if let Some(waiting) = self.db.waiting_duplicate(&submission.spec) {
+            return self.merge(now, waiting.id(), submission, body);
         }
+        let Submission { id, spec } = submission;
         self.reclaim_key(&spec);
         self.create(now, id, spec, body);
         Submitted::Accepted { id }

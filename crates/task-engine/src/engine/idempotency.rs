@@ -3,19 +3,28 @@
 //! Owners share a key only for identical tasks. A *scoped* key, which starts with its submitter's name and a colon, is never
 //! answered with another owner's task. Other owners may use such a key until then, because `user:42:welcome` is also an ordinary key.
 
-use proto::TaskId;
+use placement::Now;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
 use proto::task::{TaskSpec, TaskState};
-use task_store::Fingerprint;
+use proto::{TaskId, level};
+use task_store::{Aliased, FRESH, Fingerprint};
 
 use super::Engine;
 
 impl Engine {
     /// Returns the response to a submission whose ID or idempotency key is in use, or `None` if both are available to it.
-    pub(super) fn repeated(&self, Submission { id, spec }: &Submission) -> Option<Submitted> {
-        let (id, state) = match self.db.state_of(*id) {
-            Some(state) => (*id, state),
-            None => self.key_holder(spec).filter(|(holder, _)| !self.must_yield_key(*holder, spec))?,
+    pub(super) fn repeated(&self, submission: &Submission) -> Option<Submitted> {
+        let Submission { id, spec } = submission;
+        let conflict = |message: &str| Submitted::Refused(ApiError::new(ApiErrorKind::Conflict, message));
+        let by_key = || self.key_holder(spec).filter(|(holder, _)| !self.must_yield_key(*holder, spec));
+        let (id, state) = match (self.db.state_of(*id), self.db.alias(submission)) {
+            (Some(state), _) => (*id, state),
+            (None, Some(Aliased::Task(id, state))) => return Some(Submitted::Existing { id, state }),
+            // Accepting the ID could run the submission twice, and the response must not reveal the task.
+            (None, Some(Aliased::OtherOwner)) if by_key().is_none() => {
+                return Some(conflict("another owner has already submitted this ID; nothing was queued"));
+            }
+            (None, _) => by_key()?,
         };
         if spec.idempotency_key.is_some() && self.db.has_other_owner(id, spec) {
             let mut content = TaskSpec { owner: None, ..spec.clone() };
@@ -23,10 +32,18 @@ impl Engine {
             if self.db.differs(id, Fingerprint::of(&content)) == Some(true) {
                 let message = "another owner has used this ID or idempotency key for a different task; nothing was \
                                queued. Choose a new one";
-                return Some(Submitted::Refused(ApiError::new(ApiErrorKind::Conflict, message)));
+                return Some(conflict(message));
             }
         }
         Some(Submitted::Existing { id, state })
+    }
+
+    /// Records that a submission was answered with the existing task `id`, which the client may wait for next.
+    pub(super) fn note_existing(&mut self, now: Now, submission: &Submission, id: TaskId) {
+        self.db.hold(id, FRESH);
+        if self.has_level(level::FOURTH) {
+            self.db.add_alias(submission, id, now.wall_ms);
+        }
     }
 
     /// Returns true if the task `holder` occupies a key that is scoped to the owner of `spec`.

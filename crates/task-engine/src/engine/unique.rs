@@ -1,16 +1,16 @@
 //! Unique tasks: a submission is merged into the waiting task with its key, and attempts hold an implicit lock on the key.
 //!
-//! A merged submission leaves no record, so neither its ID nor its idempotency key is known afterward. If it is repeated after the
-//! task has started, it queues one further run.
+//! From level 4 on, the ID of a merged submission becomes an alias of the task, so a repetition is never merged again. Its
+//! idempotency key is not stored.
 
 use std::time::Duration;
 
 use coord::log::BodyRef;
 use placement::{Need, Now, extract_requirements};
 use proto::TaskId;
-use proto::api::{ApiError, Submitted};
+use proto::api::{ApiError, Submission, Submitted};
 use proto::task::{Limit, TaskSpec, TaskState};
-use task_store::{FRESH, Task, Transition, unique_key};
+use task_store::{Task, Transition, unique_key};
 
 use super::Engine;
 use crate::describe::Reason;
@@ -30,35 +30,42 @@ impl Engine {
     }
 
     /// Merges a submission into the waiting task `id`, and returns the response to it.
-    pub(super) fn merge(&mut self, now: Now, id: TaskId, spec: TaskSpec, body: Option<BodyRef>) -> Submitted {
-        let unused = if is_debounced(&spec) { self.debounce(now, id, spec, body) } else { body };
+    pub(super) fn merge(
+        &mut self,
+        now: Now,
+        id: TaskId,
+        mut submission: Submission,
+        body: Option<BodyRef>,
+    ) -> Submitted {
+        let spec = &mut submission.spec;
+        let unused = if is_debounced(spec) { self.debounce(now, id, spec, body) } else { body };
         self.effects.extend(unused.map(Effect::DeleteBody));
-        self.db.hold(id, FRESH);
+        self.note_existing(now, &submission, id);
         Submitted::Existing { id, state: self.db.state_of(id).unwrap_or(TaskState::Queued) }
     }
 
-    /// Replaces the payload of a waiting task and restarts its delay. Returns the body that is no longer needed.
+    /// Moves the payload of `spec` into a waiting task and restarts its delay. Returns the body that is no longer needed.
     fn debounce(
         &mut self,
         now: Now,
         id: TaskId,
-        mut spec: TaskSpec,
+        spec: &mut TaskSpec,
         body: Option<BodyRef>,
     ) -> Option<BodyRef> {
         let Some(task) = self.db.get(id) else { return body };
         // The user and the capabilities that a command requires follow from its payload.
-        extract_requirements(&mut spec);
-        let (old, new) = (Need::of(&task.spec), Need::of(&spec));
+        extract_requirements(spec);
+        let (old, new) = (Need::of(&task.spec), Need::of(spec));
         let has_new_requirements = (&old.user, &old.abilities) != (&new.user, &new.abilities);
-        let until_ms = Some(debounced_until_ms(now, task, &spec)).filter(|ms| *ms > now.wall_ms);
+        let until_ms = Some(debounced_until_ms(now, task, spec)).filter(|ms| *ms > now.wall_ms);
         // Otherwise the task keeps its position, so that further submissions cannot delay it beyond the maximum.
         let waits_anew = until_ms.is_some() || has_new_requirements || task.state() == TaskState::Scheduled;
-        let delay_ms = debounce_ms(&spec);
+        let delay_ms = debounce_ms(spec);
         if waits_anew {
             self.stop_waiting(id);
         }
         let replaced = self.db.change(id, |task| {
-            task.spec.payload = if body.is_some() { Vec::new() } else { spec.payload };
+            task.spec.payload = if body.is_some() { Vec::new() } else { std::mem::take(&mut spec.payload) };
             if has_new_requirements {
                 let placing = task.spec.rules.get_or_insert_default().placing.get_or_insert_default();
                 (placing.user, placing.abilities) = (new.user, new.abilities);

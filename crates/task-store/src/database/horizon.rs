@@ -11,8 +11,8 @@ const ENTRY: &str = "forgotten";
 const STEP_MS: u64 = 60_000;
 
 impl Database {
-    /// Returns a duration such that every task that has finished within it is still known, in milliseconds. The first call starts
-    /// the tracking, which requires level 4.
+    /// Returns a duration such that every task that has finished within it, and every alias that was added within it, is still
+    /// known, in milliseconds. The first call starts the tracking, which requires level 4.
     pub fn ids_retained_ms(&mut self, now_ms: u64) -> u64 {
         let forgotten_ms = self.entry(Owner::Retention, ENTRY).unwrap_or_else(|| {
             self.put_entry(Owner::Retention, ENTRY, &now_ms);

@@ -141,6 +141,7 @@ impl Database {
         skipped.into_iter().for_each(|end| self.finished.pass_on(end));
         self.save_gap();
         self.purged.expire(retention.state_count, now_ms.saturating_sub(millis(retention.state_age)), limit);
+        self.expire_aliases(retention, now_ms, limit);
         self.save_horizon();
         let key_before_ms = now_ms.saturating_sub(millis(retention.idempotency_age));
         for _ in 0..limit {

@@ -15,6 +15,7 @@ impl Database {
             || !self.keys_dirty.is_empty()
             || !self.keys_buried.is_empty()
             || self.purged.is_dirty()
+            || self.aliases.is_dirty()
             || self.entries.is_dirty()
             || self.meta_dirty
             || !self.schedules_dirty.is_empty()
@@ -45,6 +46,7 @@ impl Database {
             changes.push(change(META_KEY, self.meta.revision, Some(record::encode(&self.meta))));
         }
         changes.extend(self.settings.take_changes());
+        self.save_aliases();
         changes.extend(self.entries.take_new());
         let mut encoder = TaskEncoder::default();
         let packs = self.has_large_backlog();

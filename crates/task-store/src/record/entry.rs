@@ -34,6 +34,8 @@ pub enum Owner {
     ScheduleResults,
     /// The time from which all IDs are retained. Requires level 4.
     Retention,
+    /// The IDs of submissions that were answered with other tasks. Requires level 4.
+    Aliases,
 }
 
 /// One part of an entry, as it is stored in the log. A part is written once. Releases before 0.3.0 reject this kind of record.

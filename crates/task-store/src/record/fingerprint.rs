@@ -15,11 +15,26 @@ pub struct Fingerprint(u32, u32, u32);
 /// Checksum of an empty payload, and of the lack of an owner.
 const EMPTY: u32 = 0;
 
+/// Stored checksum of the owner of a submission.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct OwnerDigest(u32);
+
+impl OwnerDigest {
+    pub(crate) fn of(spec: &TaskSpec) -> Self {
+        Self(spec.owner.as_deref().map_or(EMPTY, |owner| digest(owner.as_bytes())))
+    }
+
+    /// Returns true if both owners are known and differ.
+    pub(crate) const fn conflicts_with(self, other: Self) -> bool {
+        self.0 != EMPTY && other.0 != EMPTY && self.0 != other.0
+    }
+}
+
 impl Fingerprint {
     /// Returns the fingerprint of a submitted task.
     pub fn of(spec: &TaskSpec) -> Self {
-        let owner = spec.owner.as_deref().map_or(EMPTY, |owner| digest(owner.as_bytes()));
-        Self(options(spec), crc32fast::hash(&spec.payload), owner)
+        Self(options(spec), crc32fast::hash(&spec.payload), OwnerDigest::of(spec).0)
     }
 
     /// Returns the fingerprint of a stored task, whose payload may be stored separately or already deleted.
@@ -31,7 +46,7 @@ impl Fingerprint {
 
     /// Returns true if this task and `spec` have different known owners.
     pub(crate) fn has_other_owner(self, spec: &TaskSpec) -> bool {
-        self.2 != EMPTY && spec.owner.as_deref().is_some_and(|owner| digest(owner.as_bytes()) != self.2)
+        OwnerDigest(self.2).conflicts_with(OwnerDigest::of(spec))
     }
 
     /// Returns whether a submitted task differs from this stored one, or `None` if that is unknown. If the submitted task has an

@@ -53,7 +53,7 @@ class Delivery:
         """`check` is called before each submission, and can raise an exception to prevent it.
 
         `is_granted` returns true if the cluster confirms that the token may submit a kind. `retained_ms`
-        returns a time such that the cluster still knows every task that has finished within it.
+        returns a time such that the cluster still knows every ID that was submitted within it.
         """
         self._table = table
         self._client = client
@@ -100,7 +100,7 @@ class Delivery:
         found, is_complete = self.outcomes(old)
         unknown = {id for id in old if not found.get(id, is_complete)}
         # This must follow the lookup, because the cluster keeps purging.
-        retained_ms = self._retained_ms() if unknown else 0
+        retained_ms = self._retained_ms() if repeated else 0
         unknown -= {row["id"] for row in rows if row["doubt_ms"] + _MARGIN_MS < retained_ms}
         # The archive knows tasks whose IDs the leader has purged, and would accept again.
         finished = {id: id for id in old if found.get(id)}
@@ -110,7 +110,7 @@ class Delivery:
             if row["id"] in finished:
                 continue
             try:
-                tasks.append(_Task(row, _submission(row, in_doubt=row["id"] in unknown)))
+                tasks.append(_Task(row, _submission(row, row["id"] in unknown, retained_ms)))
             except (ValueError, RecursionError) as error:
                 errors[row["id"]] = str(error)
         self._mark_invalid(errors)
@@ -180,7 +180,7 @@ def _first_claims(rows: list[Row]) -> dict[str, str]:
     return {row["id"]: row["claim"] for row in rows if not row["doubt_ms"]}
 
 
-def _submission(row: Row, in_doubt: bool) -> bytes:
+def _submission(row: Row, in_doubt: bool, retained_ms: int) -> bytes:
     """Raises `ValueError` if the row cannot be submitted."""
     if row["document"] is None:
         raise ValueError(f"the document is larger than {BATCH_BYTES_MAX} bytes")
@@ -193,7 +193,7 @@ def _submission(row: Row, in_doubt: bool) -> bytes:
         raise ValueError(f"{_IN_DOUBT}; on_lost forbids a second run")
     if in_doubt:
         logger().warning("task %s may run twice: %s", row["id"], _IN_DOUBT)
-    elif row["doubt_ms"] and "unique" in task:
+    elif row["doubt_ms"] > retained_ms and "unique" in task:
         logger().warning("task %s may run twice: %s", row["id"], _MERGED)
     if "delay" in task:
         task["delay"] = f"{max(round(-row['late_ms']), 0)}ms"

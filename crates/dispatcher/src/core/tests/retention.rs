@@ -1,5 +1,7 @@
 //! Retention changes no outcome: what repeated requests, waiters, failures and dependents need is retained, within bounds.
 
+mod aliases;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
