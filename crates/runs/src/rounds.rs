@@ -79,7 +79,7 @@ impl Runs {
         (self.next_scan <= now.at).then(|| {
             self.next_scan = now.at + SCAN_PAUSE;
             self.due.append(&mut self.postponed);
-            self.scan_workflows(now);
+            self.scan_workflows(engine, now);
             self.scan_nodes(engine, now)
         })
     }
@@ -176,8 +176,9 @@ impl Runs {
         let deadline = |ms: u64| now.at + Duration::from_millis(ms.saturating_sub(elapsed_ms));
         self.due.insert(position);
         if task.spec.rules().workflow {
-            let deadline = task.spec.run_timeout_ms.map(deadline);
-            return self.workflows.activate(position, engine.claim_run(now, id, deadline));
+            let (account, deadline) =
+                (workflows::account_of_steps(task), task.spec.run_timeout_ms.map(deadline));
+            return self.workflows.activate(position, account, engine.claim_run(now, id, deadline));
         }
         let run = load_run(engine, task);
         let deadline = timeout_ms(task, run.job()).map(deadline);

@@ -16,6 +16,7 @@
 
 mod advance;
 mod ending;
+mod growth;
 mod history;
 mod plan;
 mod review;
@@ -28,8 +29,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
 use task_engine::{Engine, RunClaim};
-use task_store::{Database, Returned, Task};
+use task_store::{Account, Database, Returned, Task};
 
+use self::growth::Growth;
 use self::throttle::{Lane, Stage, Throttle};
 use crate::Position;
 
@@ -37,6 +39,7 @@ pub(crate) use self::ending::next_round;
 pub use self::history::replay;
 pub use self::review::review_decisions;
 pub(crate) use self::signals::{is_replaced, signal_without_gate};
+pub(crate) use self::tasks::account_of_steps;
 pub use self::views::suspended_workflows;
 pub(crate) use self::views::{why, workflow_view};
 
@@ -45,6 +48,7 @@ pub(crate) use self::views::{why, workflow_view};
 pub(crate) struct Workflows {
     active: BTreeMap<TaskId, Box<Workflow>>,
     throttle: Throttle,
+    growth: Growth,
     /// The kinds for which the log has reported that a workflow approaches a limit.
     warned: BTreeSet<String>,
 }
@@ -53,6 +57,10 @@ pub(crate) struct Workflows {
 struct Workflow {
     claim: RunClaim,
     order: u64,
+    /// The account of the workflow's steps and decisions.
+    account: Account,
+    /// The size of the registrations that [`Growth`] has charged to the account, in bytes.
+    registered_bytes: u64,
     awaited: Awaited,
     /// The number of tasks that can finish until the progress and the size of the history are evaluated again.
     slack: usize,
@@ -68,8 +76,11 @@ struct Awaited {
 }
 
 impl Workflows {
-    pub(crate) fn activate(&mut self, (order, id): Position, claim: RunClaim) {
-        let workflow = Workflow { claim, order, awaited: Awaited::default(), slack: 0, parked: None };
+    pub(crate) fn activate(&mut self, (order, id): Position, account: Account, claim: RunClaim) {
+        let awaited = Awaited::default();
+        let workflow =
+            Workflow { claim, order, account, registered_bytes: 0, awaited, slack: 0, parked: None };
+        self.growth.join(account);
         self.active.insert(id, Box::new(workflow));
     }
 

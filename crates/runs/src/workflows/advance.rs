@@ -4,14 +4,14 @@ use proto::TaskId;
 use proto::progress::Progress;
 use proto::task::{TaskSpec, TaskState};
 use task_engine::{Annotation, Control, Engine, Now};
-use task_store::{Account, Owner, RunRecord, record_bytes};
+use task_store::{Account, Database, Owner, RunRecord, record_bytes};
 
 use super::ending::Conclusion;
 use super::history::History;
 use super::plan::{Action, plan};
 use super::signals::deliver_early_signal;
 use super::throttle::{Lane, Stage};
-use super::{Awaited, Workflow, views};
+use super::{Awaited, Workflow, Workflows, views};
 use crate::steps::create_task;
 use crate::{Position, Runs};
 
@@ -36,8 +36,10 @@ struct Turn<'a> {
 
 impl Runs {
     /// Lets the workflows that wait for space or for a quota check again.
-    pub(crate) fn scan_workflows(&mut self, now: Now) {
-        self.due.extend(self.workflows.throttle.scan(now.at));
+    pub(crate) fn scan_workflows(&mut self, engine: &mut Control<'_>, now: Now) {
+        let Workflows { growth, throttle, .. } = &mut self.workflows;
+        growth.raise_limits(engine, now.at, throttle);
+        self.due.extend(throttle.scan(now.at));
     }
 
     /// Performs the next action of an active workflow, and creates up to `work` tasks.
@@ -50,15 +52,14 @@ impl Runs {
         work: &mut usize,
     ) {
         let id = position.1;
-        let Some(run) = engine.db().get(id) else { return };
-        let account = Account::in_log(&run.spec);
         let Some((action, stage)) = self.prepare_action(engine, id) else { return };
         let Some(mut workflow) = self.workflows.active.remove(&id) else { return };
         *work = work.saturating_sub(HISTORY_WORK * (1 + workflow.slack));
-        let left = workflow.parked.take();
+        let (account, left) = (workflow.account, workflow.parked.take());
         left.iter().for_each(|(lane, stage)| self.workflows.throttle.unpark(lane, *stage, position));
         let turn = &mut Turn { now, position, account, stage, room, work };
         let parked = if let Action::Finish(conclusion) = action {
+            self.workflows.growth.leave(account, workflow.registered_bytes);
             finish(engine, now, id, *workflow, *conclusion);
             self.due.extend(self.workflows.throttle.return_pass(account, id));
             None
@@ -73,7 +74,14 @@ impl Runs {
         };
         let next = left.map(|(lane, _)| lane).filter(|lane| parked.as_ref() != Some(lane));
         self.due.extend(next.and_then(|lane| self.workflows.throttle.first(&lane)));
-        parked.into_iter().for_each(|lane| self.workflows.throttle.park(lane, stage, position));
+        let Workflows { growth, throttle, .. } = &mut self.workflows;
+        match parked {
+            Some(lane) => throttle.park(lane, stage, position),
+            // The workflow may have freed space.
+            None if engine.limits_workflows() => self.due.extend(throttle.first(&Lane::Space(account))),
+            None => {}
+        }
+        growth.apply_limit(engine, account, throttle);
     }
 
     /// Returns the next action and the stage, after making the changes that have to precede it in the log.
@@ -89,6 +97,11 @@ impl Runs {
         superseded.into_iter().for_each(|id| engine.discard(id));
         if let Some((name, registration)) = unstored {
             engine.put_entry(Owner::Task(id), &name, &registration);
+            if let Some(workflow) = self.workflows.active.get_mut(&id).filter(|_| engine.limits_workflows()) {
+                let bytes = Database::entry_bytes(&registration);
+                workflow.registered_bytes += bytes;
+                self.workflows.growth.charge(workflow.account, bytes);
+            }
         }
         engine.annotate(id, Annotation::Progress(progress));
         Some((action, stage))
@@ -181,7 +194,7 @@ impl Runs {
 
     fn wait(&mut self, engine: &Engine, turn: &Turn<'_>, awaited: Awaited) -> Awaited {
         if awaited.tasks.iter().filter_map(|id| engine.db().get(*id)).all(|task| task.gate().is_some()) {
-            self.due.extend(self.workflows.throttle.suspend_pass(turn.now.at, turn.account, turn.position.1));
+            self.due.extend(self.workflows.throttle.return_pass(turn.account, turn.position.1));
         }
         awaited
     }
@@ -193,7 +206,7 @@ impl Runs {
         turn: &mut Turn<'_>,
         spec: TaskSpec,
     ) -> Result<TaskId, Lane> {
-        let (id, bytes) = (turn.position.1, task_bytes(&spec));
+        let bytes = task_bytes(&spec);
         // The quota of the workflow's own kind has admitted its decisions.
         let is_work = spec.rules().step.as_ref().is_some_and(|of| of.gate.is_none() && !of.step.is_empty());
         if is_work && engine.check_quota(&spec.kind, spec.payload.len() as u64).is_err() {
@@ -202,12 +215,7 @@ impl Runs {
             return Err(Lane::Quota(spec.kind, is_oversized));
         }
         let left = engine.admit_bytes(*turn.room, &spec, bytes).filter(|_| !engine.is_congested(&spec));
-        let is_needed = turn.stage.is_none() && engine.is_exempt(id);
-        let must_wait = turn.stage.is_none() && engine.defers_workflow(&spec);
-        let throttle = &mut self.workflows.throttle;
-        let mut take_pass =
-            || throttle.take_pass(turn.now.at, turn.account, id, turn.stage, engine.is_overgrown(&spec));
-        if !is_needed && (must_wait || left.is_none() && !take_pass()) {
+        if !self.workflows.may_create(engine, turn, left.is_none()) {
             return Err(Lane::Space(turn.account));
         }
         *turn.room = left.unwrap_or(turn.room.saturating_sub(bytes));
@@ -217,6 +225,29 @@ impl Runs {
             engine.annotate(task, Annotation::Unheld);
         }
         Ok(task)
+    }
+}
+
+impl Workflows {
+    /// Returns true if a workflow may create a task now. Issues its pass if it needs one.
+    fn may_create(&mut self, engine: &Engine, turn: &Turn<'_>, needs_pass: bool) -> bool {
+        let Self { growth, throttle, .. } = self;
+        let (account, id, begins) = (turn.account, turn.position.1, turn.stage.is_none());
+        let mut is_deferred = false;
+        if engine.overfull_reserve().is_some() {
+            if !growth.has_room(engine, account, begins) || begins && throttle.is_contended(account) {
+                // The furthest workflow needs a pass once there is room again.
+                throttle.return_pass(account, id);
+                return false;
+            }
+        } else if begins {
+            if engine.is_exempt(id) {
+                return true;
+            }
+            is_deferred = engine.is_crowded(account);
+        }
+        (!is_deferred || throttle.begun.insert(account))
+            && (!needs_pass || throttle.take_pass(turn.now.at, account, id))
     }
 }
 

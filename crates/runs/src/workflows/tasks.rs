@@ -4,6 +4,7 @@ use proto::gate::{self, Gate};
 use proto::job::{StepOf, step_of};
 use proto::task::{QueueKeys, Retries, Rules, TaskSpec};
 use proto::workflow::{Cleanup, NewStep, Work};
+use task_store::{Account, Task};
 
 use super::history::History;
 
@@ -51,6 +52,15 @@ pub(super) fn cleanup(history: &History<'_>, Cleanup { name, task, .. }: &Cleanu
     let mut spec = TaskSpec { priority, ..task.clone() };
     adopt(history, &mut spec, name).undoes = Some(history.run.spec.kind.clone());
     spec
+}
+
+/// Returns the account that all tasks of the workflow `run` belong to.
+pub(crate) fn account_of_steps(run: &Task) -> Account {
+    let (mut spec, mut of) = (TaskSpec::new("", Vec::new()), step_of(run.id(), None, String::new()));
+    of.workflow = Some(run.spec.kind.as_str().into());
+    spec.owner.clone_from(&run.spec.owner);
+    spec.rules.get_or_insert_default().step = Some(Box::new(of));
+    Account::in_log(&spec)
 }
 
 /// Makes a task the step `name` of a workflow, and returns its position.

@@ -4,9 +4,8 @@
 //! a *pass*, with which they exceed the limits, and the others wait in a *lane*. Those that are furthest come first, because only
 //! finishing frees their space.
 //!
-//! A pass becomes *idle* while its workflow waits, and any other workflow can then take it. If all of them then waited, the log
-//! would grow without a bound. So once an account is [overgrown](task_engine::Engine::is_overgrown), an idle pass goes only to a workflow
-//! that is further than its holder.
+//! A workflow loses its pass when it waits or is slow, and one workflow of a crowded account can begin after each scan. No lane
+//! therefore depends on a workflow finishing. The [limits](super::growth) of an overfull log slow the resulting growth.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +20,8 @@ use crate::Position;
 /// Number of passes for each account.
 const PASSES_MAX: usize = 64;
 
-/// Time after which an unused pass becomes idle, so that slow or stuck steps do not block other workflows.
-const IDLE_AFTER: Duration = Duration::from_secs(5);
-
-/// Time after which an idle pass expires, because its holder may wait forever, or for a workflow that has no pass.
-const IDLE_MAX: Duration = Duration::from_secs(3_600);
+/// Time after which an unused pass expires, so that slow or stuck steps do not block other workflows.
+const EXPIRES_AFTER: Duration = Duration::from_secs(5);
 
 /// The number of a workflow's finished steps, or `None` if it has no task yet.
 pub(super) type Stage = Option<usize>;
@@ -39,52 +35,42 @@ pub(super) enum Lane {
     Quota(String, bool),
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Pass {
-    idle_from: Instant,
-    /// The stage at which the holder last created a task.
-    stage: Stage,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The passes of each account, by their holders.
-    passes: BTreeMap<Account, BTreeMap<TaskId, Pass>>,
+    /// The holders of each account's passes, with the times at which the passes expire.
+    passes: BTreeMap<Account, BTreeMap<TaskId, Instant>>,
     lanes: BTreeMap<Lane, BTreeSet<(Reverse<Stage>, Position)>>,
+    /// The crowded accounts in which a workflow has begun since the last scan.
+    pub(super) begun: BTreeSet<Account>,
 }
 
 impl Throttle {
     /// Issues or renews a pass. Returns false if none is available.
-    pub(super) fn take_pass(
-        &mut self,
-        now: Instant,
-        account: Account,
-        id: TaskId,
-        stage: Stage,
-        is_overgrown: bool,
-    ) -> bool {
+    pub(super) fn take_pass(&mut self, now: Instant, account: Account, id: TaskId) -> bool {
         let passes = self.passes.entry(account).or_default();
-        if passes.len() >= PASSES_MAX && !passes.contains_key(&id) {
-            let idle = passes.iter().filter(|(_, pass)| pass.idle_from <= now);
-            match idle.min_by_key(|(_, pass)| pass.stage) {
-                Some((&holder, pass)) if !is_overgrown || pass.stage < stage => _ = passes.remove(&holder),
-                _ => return false,
-            }
+        let is_available = passes.len() < PASSES_MAX || passes.contains_key(&id);
+        if is_available {
+            passes.insert(id, now + EXPIRES_AFTER);
         }
-        passes.insert(id, Pass { idle_from: now + IDLE_AFTER, stage });
-        true
+        is_available
     }
 
-    /// Makes the pass of a workflow idle, if it has one. Returns the workflow that is next in line for it.
-    pub(super) fn suspend_pass(&mut self, now: Instant, account: Account, id: TaskId) -> Option<Position> {
-        self.passes.get_mut(&account)?.get_mut(&id).filter(|pass| now < pass.idle_from)?.idle_from = now;
-        self.first(&Lane::Space(account))
+    /// Renews all passes of an account, because its limit delays their holders.
+    pub(super) fn renew_passes(&mut self, now: Instant, account: Account) {
+        let passes = self.passes.get_mut(&account).into_iter().flat_map(BTreeMap::values_mut);
+        passes.for_each(|expiry| *expiry = now + EXPIRES_AFTER);
     }
 
-    /// Releases the pass of a finished workflow, if it has one. Returns the workflow that can take it.
+    /// Releases the pass of a workflow, if it has one. Returns the workflow that can take it.
     pub(super) fn return_pass(&mut self, account: Account, id: TaskId) -> Option<Position> {
         self.passes.get_mut(&account)?.remove(&id)?;
         self.first(&Lane::Space(account))
+    }
+
+    /// Returns true if a workflow that has begun waits for space in this account.
+    pub(super) fn is_contended(&self, account: Account) -> bool {
+        let first = self.lanes.get(&Lane::Space(account)).and_then(BTreeSet::first);
+        first.is_some_and(|(Reverse(stage), _)| stage.is_some())
     }
 
     pub(super) fn park(&mut self, lane: Lane, stage: Stage, position: Position) {
@@ -104,9 +90,10 @@ impl Throttle {
     /// Removes the expired passes, and returns the first workflow of each lane. Each workflow that leaves a lane wakes the next.
     pub(super) fn scan(&mut self, now: Instant) -> impl Iterator<Item = Position> {
         self.passes.retain(|_, passes| {
-            passes.retain(|_, pass| now < pass.idle_from + IDLE_MAX);
+            passes.retain(|_, expiry| now < *expiry);
             !passes.is_empty()
         });
+        self.begun.clear();
         self.lanes.retain(|_, waiting| !waiting.is_empty());
         self.lanes.keys().filter_map(|lane| self.first(lane))
     }
@@ -117,25 +104,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overgrown_account_gives_idle_passes_only_to_further_workflows() {
+    fn a_pass_becomes_available_when_it_is_returned_or_expires() {
         let (mut throttle, start) = (Throttle::default(), Instant::default());
         let shop = Account::named("shop");
         let id = |number: usize| TaskId::from_u128(number as u128);
-        for number in 0..PASSES_MAX {
-            assert!(throttle.take_pass(start, shop, id(number), Some(2), true));
-        }
-        assert!(!throttle.take_pass(start, shop, id(100), Some(9), false));
-        assert!(throttle.take_pass(start, Account::named("other"), id(100), None, true));
+        assert!((0..PASSES_MAX).all(|number| throttle.take_pass(start, shop, id(number))));
+        assert!(!throttle.take_pass(start, shop, id(100)));
+        assert!(throttle.take_pass(start, Account::named("other"), id(100)));
+        throttle.return_pass(shop, id(0));
+        assert!(throttle.take_pass(start, shop, id(100)));
 
-        let idle = start + IDLE_AFTER;
-        assert!(!throttle.take_pass(idle, shop, id(101), Some(2), true));
-        assert!(throttle.take_pass(idle, shop, id(102), Some(3), true));
-        assert!(throttle.take_pass(idle, shop, id(103), Some(1), false));
-
-        throttle.return_pass(shop, id(102));
-        assert!(throttle.take_pass(idle, shop, id(104), Some(0), true));
-        assert!(!throttle.take_pass(idle, shop, id(105), Some(0), true));
-        assert_eq!(throttle.scan(idle + IDLE_MAX).count(), 0);
-        assert!(throttle.take_pass(idle + IDLE_MAX, shop, id(105), Some(0), true));
+        let later = start + EXPIRES_AFTER;
+        throttle.renew_passes(later, shop);
+        assert_eq!(throttle.scan(later).count(), 0);
+        assert!(!throttle.take_pass(later, shop, id(101)));
+        assert_eq!(throttle.scan(later + EXPIRES_AFTER).count(), 0);
+        assert!(throttle.take_pass(later + EXPIRES_AFTER, shop, id(101)));
     }
 }

@@ -8,11 +8,11 @@ use proto::task::{Condition, TaskState};
 use task_engine::{Engine, Now, Reason, last_end};
 use task_store::Task;
 
-use super::Workflows;
 use super::ending::{Ending, ending, failed_step};
 use super::history::{History, Step};
 use super::plan::cleanup_outcome;
 use super::throttle::Lane;
+use super::{Workflows, growth};
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
 
@@ -119,15 +119,16 @@ pub(crate) fn why(
     Some((format!("{lead}; {why}"), Some(hint)))
 }
 
-/// Reports the kinds that have suspended workflows. The errors are omitted, because every reader sees the status.
+/// Reports the kinds that have suspended workflows, and that an overfull log delays workflows. The errors are omitted, because every reader sees the status.
 pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
-    engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
+    let suspended = engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
         let subject = if count == 1 { "workflow" } else { "workflows" };
         let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
         let cause = if is_declined(decider) { "workers decline the next decision" } else { "code fails" };
         let hint = format!("see taskd task why {}", decider.step_of()?.run);
         Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
-    })
+    });
+    suspended.chain(growth::report(engine))
 }
 
 /// Returns a workflow with its steps and cleanups. If a step is `selected`, the others list no tasks.

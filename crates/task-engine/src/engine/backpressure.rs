@@ -3,6 +3,9 @@
 //! **Invariant:** a task is held only for other tasks of its own account: those that wait for a retry, and those whose results
 //! are expected or still needed. A step is also held for the results of its run's account. If the consumers of these results wait
 //! for held tasks themselves, a few of the held tasks are exempted at a time, so the hold cannot deadlock.
+//!
+//! The tasks of a workflow are only slowed: by running steps, or by a [limit](super::Control::limit_workflows) that their controller
+//! keeps raising. They never depend on another workflow finishing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,11 +37,18 @@ const PAUSE_PER_VISIT: Duration = Duration::from_micros(20);
 /// Divisor of the reserve for the results that are expected from an account's exempted tasks at one time.
 const EXEMPT_SHARE: u64 = 8;
 
+/// Interval at which one held step of each account's workflows starts, because the steps that it waits for may never finish.
+const OVERTAKE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The tasks that a held task waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     Retries,
     Results,
+    /// The limit for the workflows of an account. Unheld tasks have a separate key, so that they do not wait behind the others.
+    Growth {
+        is_unheld: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -47,8 +57,13 @@ pub(crate) struct Backpressure {
     holds: BTreeSet<String>,
     exempt: BTreeSet<TaskId>,
     /// The unfinished tasks that their controller has exempted.
-    unheld: BTreeSet<TaskId>,
+    pub(super) unheld: BTreeSet<TaskId>,
+    /// The arguments of [`Control::limit_workflows`](super::Control::limit_workflows).
+    pub(super) limits: BTreeMap<Account, (u64, bool)>,
     next_search: Instant,
+    /// The accounts in which a held step has started in the current [`OVERTAKE_INTERVAL`].
+    overtaken: BTreeSet<Account>,
+    next_overtake: Instant,
 }
 
 /// The size of the results that one consumer needs from an account, and the held tasks that the consumer waits for.
@@ -61,21 +76,27 @@ struct Demand {
 
 impl Engine {
     /// Returns the reason for holding a task, and the account of the tasks that it waits for.
-    fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
-        if task.is_decision() && self.is_first_of_run(task) {
-            let own = Account::in_log(&task.spec);
-            if self.is_crowded_by(self.db.balance(own).pinned_bytes) {
-                return Some((Cause::Results, own));
+    fn hold_of(&self, task: &Task) -> Option<(Cause, Account)> {
+        if task.is_in_workflow() && !task.is_cleanup() && self.overfull_reserve().is_some() {
+            let (own, is_unheld) =
+                (Account::in_log(&task.spec), self.backpressure.unheld.contains(&task.id()));
+            let (bytes_max, only_unheld) = self.backpressure.limits.get(&own).copied().unwrap_or_default();
+            if self.workflow_bytes(own) > bytes_max || only_unheld && !is_unheld {
+                return Some((Cause::Growth { is_unheld }, own));
             }
         }
+        self.hold_cause(task).filter(|_| !self.is_exempt(task.id()))
+    }
+
+    /// Like [`hold_of`](Self::hold_of), for the holds that an exemption lifts.
+    fn hold_cause(&self, task: &Task) -> Option<(Cause, Account)> {
         // A cleanup must not wait for other work. Its run frees space once it has finished.
         let space =
             self.space().filter(|_| !task.is_cleanup() && !self.backpressure.unheld.contains(&task.id()))?;
         let own = || Account::in_log(&task.spec);
-        if task.is_decision() && self.is_overgrown(&task.spec) {
-            return Some((Cause::Results, own()));
-        }
+        // The decisions of suspended workflows are retried without a limit, so other workflows must not wait for them.
         if space.used > space.budget
+            && !task.is_in_workflow()
             && task.attempt_count == 0
             && space.is_exceeded_by(self.db.balance(own()).retrying_bytes)
         {
@@ -86,10 +107,7 @@ impl Engine {
             self.db.expected_result_bytes(task)?;
         }
         // The search for blockers cannot cover all workflows, so a few of their steps always run.
-        if task.is_in_workflow()
-            && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE
-            && !self.is_overgrown(&task.spec)
-        {
+        if task.is_in_workflow() && self.db.balance(own()).expected_bytes <= space.reserve / EXEMPT_SHARE {
             return None;
         }
         let mut accounts = self.account_of_needed_run(task).into_iter().chain([own()]);
@@ -101,32 +119,29 @@ impl Engine {
         self.backpressure.exempt.contains(&id)
     }
 
-    /// Returns true if a workflow has to wait for others to finish before it creates its first task, `decision`.
-    pub fn defers_workflow(&self, decision: &TaskSpec) -> bool {
-        let account = self.db.balance(Account::in_log(decision));
-        self.is_crowded_by(account.pinned_bytes + account.open_bytes)
-    }
-
-    /// Returns true if the workflows in the account of `spec` have grown so far that they may continue only as others finish.
-    pub fn is_overgrown(&self, spec: &TaskSpec) -> bool {
-        self.space().is_some_and(|it| it.used > it.budget + it.reserve.max(it.budget / 2))
-            && self.defers_workflow(spec)
-    }
-
-    /// Returns true if no further workflow may begin in an account whose workflows have grown by `bytes`.
-    fn is_crowded_by(&self, bytes: u64) -> bool {
+    /// Returns true if the workflows whose steps belong to `account` should finish before further ones begin.
+    pub fn is_crowded(&self, account: Account) -> bool {
+        let bytes = self.db.balance(account).pinned_bytes + self.db.balance(account).open_bytes;
         self.space().is_some_and(|space| space.is_beyond(2) && bytes > space.reserve / EXEMPT_SHARE)
     }
 
-    fn is_first_of_run(&self, task: &Task) -> bool {
-        self.db
-            .run_of(task)
-            .and_then(|run| self.db.steps_of(run).next())
-            .is_some_and(|it| it.id() == task.id())
+    /// Returns the size of the reserve if the log is so far beyond its budget that workflows need limits. Existing limits apply
+    /// until half of that excess is gone, so that the tasks with precedence can use the space that becomes free.
+    pub fn overfull_reserve(&self) -> Option<u64> {
+        let divisor = if self.backpressure.limits.is_empty() { 1 } else { 2 };
+        let space = self.space().filter(|it| it.used > it.budget + it.reserve.max(it.budget / 2) / divisor);
+        space.map(|it| it.reserve)
     }
 
-    pub(super) fn never_hold(&mut self, id: TaskId) {
-        self.backpressure.unheld.insert(id);
+    /// Returns the size of the steps and decisions in `account`, including the expected results, in bytes.
+    pub fn workflow_bytes(&self, account: Account) -> u64 {
+        let balance = self.db.balance(account);
+        balance.open_bytes + balance.pinned_bytes + balance.expected_bytes
+    }
+
+    /// Returns true if the workflows of any account have a limit.
+    pub fn limits_workflows(&self) -> bool {
+        !self.backpressure.limits.is_empty()
     }
 
     /// Returns true if a new task would exceed the limit of the queue, or could be held for the results of its account.
@@ -143,7 +158,10 @@ impl Engine {
     /// Returns the limit under which a queued task has to wait for space in the log, if it has to.
     pub(super) fn hold_for_space(&mut self, id: TaskId) -> Option<Limit> {
         let task = self.db.get(id)?;
-        let (cause, account) = self.hold_cause(task).filter(|_| !self.is_exempt(id))?;
+        let (cause, account) = self.hold_of(task)?;
+        if cause == Cause::Results && task.is_in_workflow() && self.backpressure.overtaken.insert(account) {
+            return None;
+        }
         // The key of a lock cannot contain a control character.
         let key = format!("\u{1}{cause:?} {account:?}");
         self.backpressure.holds.insert(key.clone());
@@ -166,6 +184,10 @@ impl Engine {
     /// Checks the held tasks again, and exempts those without which no space would be freed.
     pub(super) fn review_holds(&mut self, now: Now) {
         self.recheck_holds();
+        if now.at >= self.backpressure.next_overtake {
+            self.backpressure.overtaken.clear();
+            self.backpressure.next_overtake = now.at + OVERTAKE_INTERVAL;
+        }
         self.backpressure.unheld.retain(|id| self.db.get(*id).is_some_and(|task| !task.state().is_final()));
         let Some(space) = self.space().filter(|_| now.at >= self.backpressure.next_search) else { return };
         let (mut demands, mut visits) = (BTreeMap::new(), 0);
@@ -264,12 +286,16 @@ impl Engine {
 
     /// Explains that a queued task waits for space in the log. Returns `None` if it does not.
     pub(super) fn why_no_space(&self, task: &Task) -> Option<Reason> {
-        let (cause, account) = self.hold_cause(task).filter(|_| !self.is_exempt(task.id()))?;
+        let (cause, account) = self.hold_of(task)?;
         let kind = &task.spec.kind;
         let largest =
             self.db.pinned_results().find(|(id, _)| *id == account).and_then(|(_, mut it)| it.next());
         let consumer = largest.and_then(|(_, id)| self.db.consumer_of(self.db.get(id)?));
         let (reason, hint) = match (cause, consumer) {
+            (Cause::Growth { .. }, _) => (
+                "the task log is far beyond its budget, so workflows continue slowly",
+                "taskd cluster status".to_owned(),
+            ),
             (Cause::Retries, _) => (
                 "the task log is full, so the task waits until fewer similar tasks are retrying",
                 format!("taskd task list --kind {kind} --state retrying"),

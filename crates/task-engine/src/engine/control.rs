@@ -13,7 +13,7 @@ use proto::task::{TaskSpec, TaskState};
 use proto::worker::TaskError;
 use rand::RngExt;
 use serde::Serialize;
-use task_store::{Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
+use task_store::{Account, Database, Owner, Returned, RunRecord, Schedule, TaskEvent};
 
 use super::Engine;
 use super::locks::concurrency_key;
@@ -67,8 +67,19 @@ impl Control<'_> {
             Annotation::FailureHandled => db.clear_hook_due(id),
             Annotation::WriteFirst => db.write_first(id),
             Annotation::Retain(span) => db.hold(id, span),
-            Annotation::Unheld => self.0.never_hold(id),
+            Annotation::Unheld => _ = self.0.backpressure.unheld.insert(id),
         }
+    }
+
+    /// Lets the steps and decisions in `account` start in an [overfull](Engine::overfull_reserve) log while their
+    /// [size](Engine::workflow_bytes) is at most `bytes_max`. With `only_unheld`, they also need [`Annotation::Unheld`].
+    pub fn limit_workflows(&mut self, account: Account, bytes_max: u64, only_unheld: bool) {
+        self.0.backpressure.limits.insert(account, (bytes_max, only_unheld));
+    }
+
+    /// Removes the limits of all accounts. In an overfull log, an account without a limit starts no step or decision.
+    pub fn clear_workflow_limits(&mut self) {
+        self.0.backpressure.limits.clear();
     }
 
     /// Stores a named value in the log.
@@ -176,7 +187,8 @@ pub enum Annotation {
     WriteFirst,
     /// Protects the task from purging for this time.
     Retain(Duration),
-    /// Exempts a new task from backpressure, because its controller limits the number of such tasks.
+    /// Exempts a new task from backpressure other than [`Control::limit_workflows`], because its controller limits the number of
+    /// such tasks.
     Unheld,
 }
 

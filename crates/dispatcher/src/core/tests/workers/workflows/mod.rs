@@ -3,6 +3,7 @@
 mod endings;
 mod fixture;
 mod load;
+mod overfull;
 
 use proto::api::{ApiErrorKind, Submitted};
 use proto::config::{ConfigRevision, Workload};
