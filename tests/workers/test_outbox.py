@@ -299,6 +299,40 @@ def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, no
     assert "repeating 1 unconfirmed" in relay.output() and "twice" not in relay.output() + worker.output()
 
 
+def test_cancelling_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    kind = f"{ledger.app}.note"
+
+    def kill_relay(body: bytes) -> bool:
+        if b'"existing"' in body:
+            relay.signal(signal.SIGKILL)
+        return b'"existing"' in body
+
+    options: list[dict[str, Any]] = [{"unique": "u"}, {"key": ledger.app}, {"unique": "other"}]
+    shared = [ledger.add("shared", **each) for each in options]
+    relay = ledger.start("relay")
+    ledger.wait_for(sent=3)
+    relay.signal(signal.SIGKILL)
+    relay.wait()
+    ledger.expire_lease()
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
+    merged = [ledger.add("merged", **each) for each in options[:2]]
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    relay.wait()
+    # A row that never arrived neither cancels the task with its key nor creates one.
+    lost = [ledger.add("lost", **each) for each in (options[2], {})]
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() WHERE id = ANY(%s)", lost)
+    assert ledger.outbox("cancel", "--all") == "cancelled 4 rows\n"
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min'")
+    ledger.expire_lease()
+    ledger.start("relay")
+    ledger.wait_for(sent=5, cancelled=2)
+    found = dict(ledger.sql("SELECT id, task_id FROM taskd_outbox"))
+    assert [found[id] for id in merged + lost] == [*shared[:2], None, None]
+    states = {task["id"]: task["state"] for task in tasks(node, kind)}
+    assert states == dict(zip(shared, ["cancelled", "cancelled", "queued"], strict=True))
+
+
 def test_unconfirmed_merged_row_without_retained_ids(
     stack: contextlib.ExitStack, ledger: Ledger, node: Node
 ) -> None:

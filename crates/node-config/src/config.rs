@@ -159,7 +159,7 @@ pub struct Tasks {
     /// Maximum number of idempotency keys retained for purged tasks.
     pub idempotency_count: usize,
     /// Maximum number of purged tasks whose ID and final state are retained. They use at most one sixteenth of
-    /// `log_bytes_budget`.
+    /// `log_bytes_budget`. Half as many aliases of merged submissions are retained in addition.
     pub state_retention_count: usize,
     /// How long after a task finishes its ID and final state are retained.
     #[serde(with = "crate::duration")]

@@ -1,5 +1,7 @@
 // Submits rows under their own IDs, so that a repeated submission creates no second task.
 
+import { randomBytes } from "node:crypto";
+
 import type { Connection } from "../client/connection.js";
 import { Waiter } from "../client/waiter.js";
 import { messageOf, RequestError } from "../errors.js";
@@ -51,6 +53,10 @@ interface Result {
   error?: { kind: string; message: string; code?: string | undefined };
 }
 
+function isInvalid(error: NonNullable<Result["error"]>): boolean {
+  return ["invalid", "conflict"].includes(error.kind) && error.code !== "forbidden";
+}
+
 export class Delivery {
   readonly #table: Table;
   readonly #connection: Connection;
@@ -97,6 +103,44 @@ export class Delivery {
       return [found, false];
     }
     return [found, true];
+  }
+
+  /**
+   * Records the tasks that unconfirmed rows were merged into. Returns the IDs that the cluster lacks. Rejects with `RequestError`.
+   *
+   * Only a submission resolves the ID of a merged row. A dependency that does not exist ensures that it is otherwise rejected.
+   */
+  async recover(kind: string, ids: string[]): Promise<string[]> {
+    await this.#hooks?.check();
+    const after = { [randomBytes(16).toString("hex")]: "success" };
+    let results: Result[];
+    try {
+      results = await this.#post(ids.map((id) => JSON.stringify({ id, kind, worker: true, after })));
+    } catch (error) {
+      if (![400, 409].includes((error as RequestError).status ?? 0)) throw error;
+      return ids;
+    }
+    const sent: Record<string, string> = {};
+    const missing: string[] = [];
+    for (const [index, row] of ids.entries()) {
+      const { id, error } = results[index] as Result;
+      if (!error) sent[row] = id as string;
+      else if (isInvalid(error)) missing.push(row);
+    }
+    await this.#table.markSent(sent);
+    return missing;
+  }
+
+  /** Submits tasks without retries, so a rejection proves that the request had no effect. */
+  async #post(bodies: string[]): Promise<Result[]> {
+    const response = await this.#connection.send<{ tasks?: Result[] }>({
+      method: "POST",
+      path: "/v1/tasks",
+      body: `{"tasks":[${bodies.join()}]}`,
+    });
+    if (response.tasks?.length !== bodies.length)
+      throw new RequestError("the response to a submission is not from a taskd node");
+    return response.tasks;
   }
 
   #noteAbsent({ id, claim, doubt_ms }: Claimed): void {
@@ -158,19 +202,11 @@ export class Delivery {
   /** Returns `undefined` if the request has to be split. */
   async #send(tasks: Task[], size: number): Promise<Result[] | undefined> {
     await this.#hooks?.check();
-    const body = `{"tasks":[${tasks.map((task) => task.body).join()}]}`;
     for (const { row } of tasks) this.#absent.delete(row.id);
     try {
-      // Without retries, a rejection proves that the request had no effect.
-      const response = await this.#connection.send<{ tasks?: Result[] }>({
-        method: "POST",
-        path: "/v1/tasks",
-        body,
-      });
-      if (response.tasks?.length !== tasks.length)
-        throw new RequestError("the response to a submission is not from a taskd node");
+      const results = await this.#post(tasks.map(({ body }) => body));
       this.#bytesMax = Math.min(this.#bytesMax + (this.#bytesMax >> 4), BATCH_BYTES_MAX);
-      return response.tasks;
+      return results;
     } catch (error) {
       const { status = 0, message } = error as RequestError;
       // A proxy or a slow link may pass smaller requests.
@@ -195,8 +231,7 @@ export class Delivery {
       const { id, error } = results[index] as Result;
       const isDenied = error?.code === "forbidden";
       if (!error) sent[row.id] = id as string;
-      else if (["invalid", "conflict"].includes(error.kind) && !isDenied)
-        invalid.push([row.id, error.message]);
+      else if (isInvalid(error)) invalid.push([row.id, error.message]);
       else {
         rejections.set(row.kind, { message: error.message, isDenied });
         if (isDenied || ["full", "no_leader"].includes(error.kind)) this.#noteAbsent(row);

@@ -70,6 +70,8 @@ export class Relay {
   #isActive = false;
   #isIsolated = false;
   #hasConnected = false;
+  /** The cancelling rows that the cluster lacked when it was asked. */
+  #missing = new Set<string>();
   #cancelAt = 0;
   #pruneAt = 0;
   #renewAt = 0;
@@ -264,6 +266,8 @@ export class Relay {
   async #forwardCancellations(): Promise<void> {
     const rows = await this.#table.cancelling();
     const [states, isComplete] = await this.#delivery.outcomes(rows.map(({ id, task_id }) => task_id ?? id));
+    const isUnknown = (id: string): boolean => (states.has(id) ? states.get(id) === "unknown" : !isComplete);
+    await this.#recover(rows.filter(({ id, task_id }) => !task_id && isUnknown(id)));
     const tasks: Record<string, string | null> = {};
     const start = performance.now();
     for (const { id, task_id, age_ms } of rows.sort((a, b) => Number(!a.task_id) - Number(!b.task_id))) {
@@ -289,9 +293,29 @@ export class Relay {
         }
       }
       if (task_id || states.get(task) !== "unknown") tasks[id] = task;
-      else if (age_ms > IN_FLIGHT_MS) tasks[id] = null;
+      else if (age_ms > IN_FLIGHT_MS && this.#missing.has(id)) tasks[id] = null;
     }
     await this.#table.markCancelled(tasks);
+  }
+
+  /** Checks whether rows were merged: immediately, and again when no submission can arrive any more. */
+  async #recover(rows: { id: string; kind: string; age_ms: number }[]): Promise<void> {
+    const [missing, kinds] = [new Set<string>(), new Map<string, string[]>()];
+    for (const { id, kind, age_ms } of rows) {
+      if (age_ms <= IN_FLIGHT_MS && this.#missing.has(id)) missing.add(id);
+      else if (!kinds.get(kind)?.push(id)) kinds.set(kind, [id]);
+    }
+    this.#missing = missing;
+    for (const [kind, ids] of kinds) {
+      try {
+        for (const id of await this.#delivery.recover(kind, ids)) missing.add(id);
+      } catch (error) {
+        const { status, message } = error as RequestError;
+        if (status !== 403) throw error;
+        this.#log("warning", `the outbox cannot cancel a task: ${message}`);
+        this.#cancelAt = performance.now() + DENIED_MS;
+      }
+    }
   }
 
   /** Reports to the cluster. Returns the backlog of the permitted `kinds`, if the cluster provides it. */

@@ -237,8 +237,8 @@ export class Table {
   }
 
   /** Returns cancelled rows that the cluster may have received. */
-  cancelling(): Promise<{ id: string; task_id: string | null; age_ms: number }[]> {
-    return this.database.run(`SELECT id, task_id, ${msSince("done_at")} AS age_ms FROM taskd_outbox
+  cancelling(): Promise<{ id: string; kind: string; task_id: string | null; age_ms: number }[]> {
+    return this.database.run(`SELECT id, kind, task_id, ${msSince("done_at")} AS age_ms FROM taskd_outbox
       WHERE state = 'cancelling' ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
   }
 

@@ -16,7 +16,10 @@ impl Engine {
     pub(super) fn repeated(&self, submission: &Submission) -> Option<Submitted> {
         let Submission { id, spec } = submission;
         let conflict = |message: &str| Submitted::Refused(ApiError::new(ApiErrorKind::Conflict, message));
-        let by_key = || self.key_holder(spec).filter(|(holder, _)| !self.must_yield_key(*holder, spec));
+        let by_key = || {
+            let holder = || self.key_holder(spec).filter(|(holder, _)| !self.must_yield_key(*holder, spec));
+            self.db.by_merged_key(spec, &self.settings.retention).or_else(holder)
+        };
         let (id, state) = match (self.db.state_of(*id), self.db.alias(submission)) {
             (Some(state), _) => (*id, state),
             (None, Some(Aliased::Task(id, state))) => return Some(Submitted::Existing { id, state }),

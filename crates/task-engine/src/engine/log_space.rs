@@ -84,6 +84,7 @@ impl Engine {
     /// Adapts retention and trimming to the current size of the log. Purges that this size does not reflect yet cause further ones.
     pub fn measure(&mut self, log: LogStatus, reserve_bytes: u64) {
         self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
+        self.db.fit_aliases(&log);
         self.reserve_bytes = reserve_bytes;
         let Some(space) = self.space() else { return };
         let is_tight = space.used > space.budget / 4 * 3;

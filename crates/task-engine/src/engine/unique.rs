@@ -1,15 +1,15 @@
 //! Unique tasks: a submission is merged into the waiting task with its key, and attempts hold an implicit lock on the key.
 //!
-//! From level 4 on, the ID of a merged submission becomes an alias of the task, so a repetition is never merged again. Its
-//! idempotency key is not stored.
+//! From level 4 on, the ID and the idempotency key of a merged submission become aliases of the task, so a repetition is never
+//! merged again.
 
 use std::time::Duration;
 
 use coord::log::BodyRef;
 use placement::{Need, Now, extract_requirements};
-use proto::TaskId;
 use proto::api::{ApiError, Submission, Submitted};
 use proto::task::{Limit, TaskSpec, TaskState};
+use proto::{TaskId, level};
 use task_store::{Task, Transition, unique_key};
 
 use super::Engine;
@@ -41,6 +41,9 @@ impl Engine {
         let unused = if is_debounced(spec) { self.debounce(now, id, spec, body) } else { body };
         self.effects.extend(unused.map(Effect::DeleteBody));
         self.note_existing(now, &submission, id);
+        if self.has_level(level::FOURTH) {
+            self.db.add_merged_key(&submission.spec, id, now.wall_ms);
+        }
         Submitted::Existing { id, state: self.db.state_of(id).unwrap_or(TaskState::Queued) }
     }
 

@@ -1,5 +1,5 @@
 //! Aliases: the IDs of submissions that were answered with another task, so that a repetition gets the same response and changes
-//! nothing. They require level 4.
+//! nothing. The idempotency key of a merged submission is an alias too, under an ID that is derived from it. They require level 4.
 //!
 //! Aliases are collected in pages, each of which is an [entry](super::entries) and belongs to one account. An alias lasts as long
 //! as the ID of its task. Aliases have a limit of their own, so they never displace the final states of purged tasks.
@@ -11,19 +11,27 @@ use std::collections::BTreeMap;
 
 use coord::log::KeyMap;
 use proto::api::Submission;
-use proto::task::TaskState;
+use proto::status::LogStatus;
+use proto::task::{TaskSpec, TaskState};
 use proto::{TaskId, millis};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
-use crate::record::{Account, Owner, OwnerDigest};
+use crate::record::{Account, Owner, OwnerDigest, key_alias};
 use crate::retention::Retention;
 use crate::shares::EvictionQueue;
 
 /// Number of aliases in a full page. The newest page is rewritten until it is full, so it has to be small.
 const PAGE_ALIASES: usize = 32;
 
-/// Size of an empty page in the log, in aliases of about 55 bytes.
+/// Approximate size of an alias in the log, in bytes.
+const ALIAS_BYTES: u64 = 55;
+
+/// Divisor of the log's budget for the space that aliases keep while the log exceeds it. Aliases are written even to a full log, and
+/// must not use up the reserve that tasks need to finish.
+const FULL_LOG_SHARE: u64 = 64;
+
+/// Size of an empty page in the log, in aliases.
 const PAGE_OVERHEAD: usize = 4;
 
 /// Divisor of [`Retention::state_count`] for the number of aliases, which are larger than final states.
@@ -51,19 +59,21 @@ struct Target {
     /// State of a task that had already finished, and whose ID can therefore expire soon after the submission.
     final_state: Option<TaskState>,
     submitter: OwnerDigest,
+    /// Time of the submission in Unix milliseconds, if the alias stands for its idempotency key.
+    key_ms: Option<u64>,
 }
 
-type StoredTarget = (TaskId, u64, Option<TaskState>, OwnerDigest);
+type StoredTarget = (TaskId, u64, Option<TaskState>, OwnerDigest, Option<u64>);
 
 impl From<StoredTarget> for Target {
-    fn from((task, revision, final_state, submitter): StoredTarget) -> Self {
-        Self { task, revision, final_state, submitter }
+    fn from((task, revision, final_state, submitter, key_ms): StoredTarget) -> Self {
+        Self { task, revision, final_state, submitter, key_ms }
     }
 }
 
 impl From<Target> for StoredTarget {
     fn from(target: Target) -> Self {
-        (target.task, target.revision, target.final_state, target.submitter)
+        (target.task, target.revision, target.final_state, target.submitter, target.key_ms)
     }
 }
 
@@ -98,6 +108,8 @@ pub(super) struct Aliases {
     unsaved: BTreeMap<u64, Page>,
     /// The number of the page whose age is checked next.
     sweep_from: u64,
+    /// Further limit on the number of aliases, while the log exceeds its budget.
+    full_log_max: Option<usize>,
 }
 
 impl Aliases {
@@ -128,25 +140,50 @@ fn entry_name(number: u64) -> String {
 impl Database {
     /// Returns what the ID of a submission stands for, or `None` if it is not an alias.
     pub fn alias(&self, Submission { id, spec }: &Submission) -> Option<Aliased> {
-        let number = *self.aliases.page_of.get(id.as_u128())?;
-        let page = self.aliases.unsaved.get(&number).cloned().or_else(|| self.saved_page(number))?;
-        let (_, target) = page.aliases.iter().rfind(|(alias, _)| alias == id)?;
-        let state = self.state_of(target.task).or(target.final_state)?;
+        let (target, state) = self.resolve_alias(*id)?;
         let is_foreign = target.submitter.conflicts_with(OwnerDigest::of(spec));
         Some(if is_foreign { Aliased::OtherOwner } else { Aliased::Task(target.task, state) })
+    }
+
+    /// Returns the task into which the owner's submission with this idempotency key was merged, with its state. The key is taken
+    /// while that task is unfinished, and for [`Retention::idempotency_age`] after the submission.
+    pub fn by_merged_key(&self, spec: &TaskSpec, retention: &Retention) -> Option<(TaskId, TaskState)> {
+        let (target, state) = self.resolve_alias(key_alias(spec)?)?;
+        let is_recent = target.key_ms? >= self.wall_ms.saturating_sub(millis(retention.idempotency_age));
+        (is_recent || !state.is_final()).then_some((target.task, state))
+    }
+
+    fn resolve_alias(&self, id: TaskId) -> Option<(Target, TaskState)> {
+        let number = *self.aliases.page_of.get(id.as_u128())?;
+        let find = |page: &Page| page.aliases.iter().rfind(|(alias, _)| *alias == id).map(|(_, it)| *it);
+        let target = match self.aliases.unsaved.get(&number) {
+            Some(page) => find(page),
+            None => find(&self.saved_page(number)?),
+        }?;
+        Some((target, self.state_of(target.task).or(target.final_state)?))
     }
 
     /// Records that a submission was answered with `task`, unless its ID is that task's or already an alias. Call this after the
     /// submission has changed the task.
     pub fn add_alias(&mut self, submission: &Submission, task: TaskId, now_ms: u64) {
-        if submission.id == task || self.alias(submission).is_some() {
-            return;
+        if submission.id != task && self.resolve_alias(submission.id).is_none() {
+            self.push_alias(submission.id, &submission.spec, task, now_ms, None);
         }
-        let Submission { id, spec } = submission;
-        let (id, submitter) = (*id, OwnerDigest::of(spec));
+    }
+
+    /// Records the idempotency key, if any, of a submission that was merged into `task`. Call this after the merge.
+    pub fn add_merged_key(&mut self, spec: &TaskSpec, task: TaskId, now_ms: u64) {
+        if let Some(id) = key_alias(spec) {
+            self.push_alias(id, spec, task, now_ms, Some(now_ms));
+        }
+    }
+
+    fn push_alias(&mut self, id: TaskId, spec: &TaskSpec, task: TaskId, now_ms: u64, key_ms: Option<u64>) {
+        let submitter = OwnerDigest::of(spec);
         let account = Account::named(&format!("{} {}", spec.kind, spec.owner.as_deref().unwrap_or_default()));
         let revision = self.get(task).map_or(0, |task| task.revision);
-        let final_state = self.state_of(task).filter(|state| state.is_final());
+        // An unwritten task may never be committed, and its alias must not vouch for it.
+        let final_state = self.state_of(task).filter(|state| state.is_final() && !self.dirty.contains(&task));
         // If an expired alias is still in a page, the higher number takes precedence.
         let previous = self.aliases.page_of.get(id.as_u128()).copied();
         let open = self.aliases.open.get(&account).copied().filter(|number| Some(*number) >= previous);
@@ -154,7 +191,7 @@ impl Database {
             Some(open) => open,
             None => (self.next_number(), Page { account, ..Page::default() }),
         };
-        page.aliases.push((id, Target { task, revision, final_state, submitter }));
+        page.aliases.push((id, Target { task, revision, final_state, submitter, key_ms }));
         page.submitted_ms = page.submitted_ms.max(now_ms);
         if page.aliases.len() < PAGE_ALIASES {
             self.aliases.open.insert(account, number);
@@ -216,11 +253,18 @@ impl Database {
         }
     }
 
+    /// Adapts the limit of aliases to the size of the log.
+    pub fn fit_aliases(&mut self, log: &LogStatus) {
+        let count = usize::try_from(log.budget_bytes / FULL_LOG_SHARE / ALIAS_BYTES).unwrap_or(usize::MAX);
+        self.aliases.full_log_max = (1..log.live_bytes).contains(&log.budget_bytes).then_some(count);
+    }
+
     /// Deletes at most `limit` pages that exceed the limit of aliases, and some old pages whose tasks are no longer known.
     pub(super) fn expire_aliases(&mut self, retention: &Retention, now_ms: u64, limit: usize) {
+        let max =
+            (retention.state_count / STATES_PER_ALIAS).min(self.aliases.full_log_max.unwrap_or(usize::MAX));
         for _ in 0..limit {
-            let surplus = self.aliases.by_age.surplus(retention.state_count / STATES_PER_ALIAS, 0);
-            let Some((_, number)) = surplus else { break };
+            let Some((_, number)) = self.aliases.by_age.surplus(max, 0) else { break };
             self.delete_page(number);
         }
         let before_ms = now_ms.saturating_sub(millis(retention.state_age));

@@ -42,6 +42,13 @@ pub(crate) fn key_key(key: &str) -> u128 {
     digest("taskd idempotency key", &[key.as_bytes()])
 }
 
+/// Returns the ID of the alias that stands for the idempotency key of a merged submission. Like a unique key, it is scoped to the
+/// owner. `None` if the submission has no idempotency key.
+pub(crate) fn key_alias(spec: &TaskSpec) -> Option<TaskId> {
+    let (owner, key) = (spec.owner.as_deref().unwrap_or_default(), spec.idempotency_key.as_deref()?);
+    Some(TaskId::from_u128(digest("taskd merged key", &[owner, key].map(str::as_bytes))))
+}
+
 /// Returns the task's unique key combined with its scope, which is the owner and the kind. `None` if the task has no unique key.
 pub fn unique_key(spec: &TaskSpec) -> Option<u128> {
     let key = spec.rules().keys.as_ref()?.unique.as_deref()?;

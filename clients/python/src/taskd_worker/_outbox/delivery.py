@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
@@ -90,6 +91,26 @@ class Delivery:
             return found, False
         return found, True
 
+    def recover(self, kind: str, ids: list[str]) -> set[str]:
+        """Records the tasks that unconfirmed rows were merged into. Returns the IDs that the cluster lacks.
+
+        Only a submission resolves the ID of a merged row. A dependency that does not exist ensures that it is
+        otherwise rejected. Raises `RequestError`.
+        """
+        self._check()
+        probe = {"kind": kind, "worker": True, "after": {os.urandom(16).hex(): "success"}}
+        body = _json.dumps({"tasks": [{**probe, "id": id} for id in ids]}).encode()
+        try:
+            response = self._client.direct.request(Request("POST", "/v1/tasks", body, once=True))
+        except RequestError as error:
+            if error.status not in (400, 409):
+                raise
+            return set(ids)
+        results = dict(zip(ids, _results(response, len(ids)), strict=True))
+        errors = {id: result["error"] for id, result in results.items() if result.get("error")}
+        self._table.mark_sent({id: results[id]["id"] for id in ids if id not in errors})
+        return {id for id, error in errors.items() if _is_invalid(error)}
+
     def _tasks(self, rows: list[Row]) -> list[_Task]:
         """Returns the submissions of the rows that need one, and marks the others."""
         if repeated := [row for row in rows if row["doubt_ms"]]:
@@ -133,7 +154,7 @@ class Delivery:
         for row in rows:
             self._absent.pop(row["id"], None)
         try:
-            results = self._client.direct.request(Request("POST", "/v1/tasks", body, once=True)).get("tasks")
+            response = self._client.direct.request(Request("POST", "/v1/tasks", body, once=True))
         except RequestError as error:
             if error.status in (None, 408, 413, 504):
                 # A proxy or a slow link may pass smaller requests.
@@ -149,9 +170,7 @@ class Delivery:
             code = "forbidden" if is_kind_denied else None
             return [{"error": {"kind": "invalid", "code": code, "message": str(error)}}] * len(tasks)
         self._bytes_max = min(self._bytes_max + self._bytes_max // 16, BATCH_BYTES_MAX)
-        if not isinstance(results, list) or len(results) != len(tasks):
-            raise RequestError("the response to a submission is not from a taskd node")
-        return results
+        return _results(response, len(tasks))
 
     def _record(self, tasks: list[_Task], results: list[Any], rejections: dict[str, Rejection]) -> None:
         sent, invalid = {}, {}
@@ -159,10 +178,10 @@ class Delivery:
             if not (error := result.get("error")):
                 sent[row["id"]] = result["id"]
                 continue
-            is_denied = error.get("code") == "forbidden"
-            if error["kind"] in ("invalid", "conflict") and not is_denied:
+            if _is_invalid(error):
                 invalid[row["id"]] = error["message"]
                 continue
+            is_denied = error.get("code") == "forbidden"
             rejections[row["kind"]] = Rejection(error["message"], is_denied)
             if is_denied or error["kind"] in ("full", "no_leader"):
                 self._absent |= _first_claims([row])
@@ -174,6 +193,17 @@ class Delivery:
         self._table.mark_invalid(errors)
         for id, error in list(errors.items())[:3]:
             logger().error("outbox row %s is invalid: %s", id, error)
+
+
+def _results(response: dict[str, Any], count: int) -> list[Any]:
+    results = response.get("tasks")
+    if not isinstance(results, list) or len(results) != count:
+        raise RequestError("the response to a submission is not from a taskd node")
+    return results
+
+
+def _is_invalid(error: dict[str, Any]) -> bool:
+    return error["kind"] in ("invalid", "conflict") and error.get("code") != "forbidden"
 
 
 def _first_claims(rows: list[Row]) -> dict[str, str]:

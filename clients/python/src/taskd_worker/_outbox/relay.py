@@ -19,7 +19,7 @@ from .._endpoints import Settings
 from .._errors import RequestError
 from .._log import logger
 from .._transport import Request
-from .database import DatabaseError
+from .database import DatabaseError, Row
 from .delivery import BATCH_BYTES_MAX, Delivery, Rejection
 from .table import CHUNK_ROWS, KEEP_MS, Table
 
@@ -79,6 +79,8 @@ class Relay:
         self._turns: dict[str, float] = {}
         self._lanes: dict[tuple[str, int], str] = {}
         self._logged: dict[str, float] = {}
+        # The cancelling rows that the cluster lacked when it was asked.
+        self._missing: set[str] = set()
 
     def run(self, is_stopped: Callable[[], bool]) -> None:
         while not is_stopped():
@@ -231,6 +233,7 @@ class Relay:
         tasks: dict[str, str | None] = {}
         rows = self._table.cancelling()
         outcomes, is_complete = self._delivery.outcomes(row["task_id"] or row["id"] for row in rows)
+        self._recover([row for row in rows if not (row["task_id"] or outcomes.get(row["id"], is_complete))])
         start = time.monotonic()
         for row in sorted(rows, key=lambda row: not row["task_id"]):
             task = row["task_id"] or row["id"]
@@ -253,9 +256,25 @@ class Relay:
                         continue
             if row["task_id"] or outcomes.get(task) != {}:
                 tasks[row["id"]] = task
-            elif row["age_ms"] > _IN_FLIGHT_MS:
+            elif row["age_ms"] > _IN_FLIGHT_MS and row["id"] in self._missing:
                 tasks[row["id"]] = None
         self._table.mark_cancelled(tasks)
+
+    def _recover(self, rows: list[Row]) -> None:
+        """Checks whether rows were merged: immediately, and again when no submission can arrive any more."""
+        self._missing &= {row["id"] for row in rows if row["age_ms"] <= _IN_FLIGHT_MS}
+        kinds: dict[str, list[str]] = {}
+        for row in rows:
+            if row["id"] not in self._missing:
+                kinds.setdefault(row["kind"], []).append(row["id"])
+        for kind, ids in kinds.items():
+            try:
+                self._missing |= self._delivery.recover(kind, ids)
+            except RequestError as error:
+                if error.status != 403:
+                    raise
+                self._log(f"the outbox cannot cancel a task: {error}")
+                self._cancel_at = time.monotonic() + _DENIED_SECONDS
 
     def _sync(self, kinds: list[str], leaving: bool = False) -> dict[str, Any]:
         """Reports to the cluster. The response can contain the backlog of the permitted `kinds`."""

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::api::{ApiErrorKind, Submission, Submitted};
+use proto::status::LogStatus;
 use proto::task::TaskSpec;
 use proto::task::TaskState::{Scheduled, Succeeded};
 use task_store::Retention;
@@ -82,6 +83,75 @@ fn a_late_repetition_keeps_the_newer_payload_and_delay() {
     assert_eq!(cluster.offer(2, debounced("second")), Submitted::Existing { id: id(1), state: Scheduled });
     assert_eq!(cluster.payload(1), b"third");
     assert!(!cluster.core.db().is_dirty());
+}
+
+#[test]
+fn the_idempotency_key_of_a_merged_submission_is_taken_until_it_expires() {
+    let hour = Duration::from_secs(3_600);
+    let with_key = |payload| TaskSpec { idempotency_key: Some("key".to_owned()), ..debounced(payload) };
+    let mut cluster = Cluster::new(4, Retention { idempotency_age: hour, ..ten() });
+    cluster.expect(1, debounced("first"), 1);
+    cluster.expect(2, with_key("second"), 1);
+    cluster.expect(3, debounced("third"), 1);
+    cluster.expect(4, with_key("second"), 1);
+    assert_eq!(cluster.payload(1), b"third");
+
+    cluster.finish(id(1), Succeeded);
+    cluster.flood(100);
+    cluster.pass(Duration::from_secs(60));
+    cluster.fail_over(true);
+    assert_eq!(cluster.shown(1), None);
+    assert_eq!(cluster.offer(5, with_key("second")), Submitted::Existing { id: id(1), state: Succeeded });
+
+    // The expired key is used for another merge, and then lasts while that task is unfinished.
+    cluster.pass(hour);
+    cluster.expect(6, debounced("sixth"), 6);
+    cluster.expect(7, with_key("seventh"), 6);
+    assert_eq!(cluster.payload(6), b"seventh");
+    cluster.expect(8, debounced("eighth"), 6);
+    cluster.pass(2 * hour);
+    cluster.fail_over(false);
+    cluster.expect(9, with_key("seventh"), 6);
+    // Another owner neither sees nor displaces the key.
+    cluster.expect(10, TaskSpec { owner: Some("user:bob".into()), ..with_key("bob") }, 10);
+    cluster.expect(11, with_key("seventh"), 6);
+    assert_eq!(cluster.payload(6), b"eighth");
+}
+
+#[test]
+fn aliases_yield_their_space_in_a_log_that_exceeds_its_budget() {
+    let mut cluster = Cluster::new(4, ten());
+    for n in 1..2_000 {
+        cluster.expect(n, unique(), 1);
+    }
+    cluster.write();
+    let budget_bytes = cluster.live_bytes();
+    cluster.measure(budget_bytes);
+    cluster.pass(Duration::ZERO);
+    let within = cluster.live_bytes();
+    assert!((budget_bytes / 32..budget_bytes / 10).contains(&within), "{within} of {budget_bytes}");
+    let bytes = budget_bytes + 1;
+    let log = LogStatus { bytes, live_bytes: bytes, budget_bytes, segments: 1, limit: None, key_bytes: None };
+    cluster.core.engine.measure(log, 0);
+    cluster.pass(Duration::ZERO);
+    assert!(cluster.live_bytes() < within / 2, "{} of {within}", cluster.live_bytes());
+}
+
+#[test]
+fn an_alias_does_not_vouch_for_a_finished_task_that_was_never_committed() {
+    let mut cluster = Cluster::new(4, ten());
+    cluster.write();
+    cluster.expect(1, keyed(), 1);
+    cluster.finish(id(1), Succeeded);
+    cluster.expect(2, keyed(), 1);
+    let changes = cluster.core.engine.internals().db.take_changes();
+    for change in changes.into_iter().take_while(|change| change.key != id(1).as_u128()) {
+        let (key, revision) = (change.key, change.revision);
+        cluster.log.extend(change.body.map(|body| (key, Live { key, revision, body })));
+    }
+    assert_eq!(cluster.records("entry").count(), 1);
+    cluster.fail_over(false);
+    cluster.expect(2, keyed(), 2);
 }
 
 #[test]
@@ -189,7 +259,7 @@ fn a_flood_of_merges_is_bounded_and_displaces_nothing_else() {
 fn no_alias_is_stored_while_an_older_release_may_lead() {
     let mut cluster = Cluster::new(3, ten());
     cluster.expect(1, unique(), 1);
-    cluster.expect(2, unique(), 1);
+    cluster.expect(2, TaskSpec { idempotency_key: Some("key".to_owned()), ..unique() }, 1);
     cluster.write();
     assert_eq!(cluster.records("entry").count(), 0);
 }
