@@ -87,19 +87,14 @@ class Sender:
         self._pending.append(encode(*message))
         with self._lock:
             self._write()
-        self.flush()
+        self._flush()
 
     def post(self, messages: Iterable[Message]) -> None:
-        """Queues and flushes the messages."""
-        self.queue(messages)
-        self.flush()
-
-    def queue(self, messages: Iterable[Message]) -> None:
-        """Adds the messages to the next write."""
+        """Writes the messages together, or leaves them to a thread that is already writing."""
         self._pending.extend([encode(*message) for message in messages])
+        self._flush()
 
-    def flush(self) -> None:
-        """Writes the queued messages together, or leaves them to a thread that is already writing."""
+    def _flush(self) -> None:
         # Every thread checks again after it has released the lock, so no message is left behind.
         while self._pending and not self._is_writing and self._lock.acquire(blocking=False):
             try:

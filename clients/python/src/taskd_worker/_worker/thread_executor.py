@@ -32,7 +32,7 @@ class ThreadExecutor(Executor):
     def __init__(self, app: App, config: dict[str, Any], sock: socket.socket, children: Children) -> None:
         super().__init__(app, config, sock, children)
         self._is_extra: bool = config.get("is_extra", False)
-        self._queue: WorkQueue[Work] = WorkQueue(self.sender.flush)
+        self._queue: WorkQueue[Work] = WorkQueue()
         self._threads: dict[Work, int] = {}
         self._loop_thread = 0
         self._tasks: dict[Work, asyncio.Task[None]] = {}
@@ -85,15 +85,13 @@ class ThreadExecutor(Executor):
             self._loop.call_soon_threadsafe(self._cancel_task, work)
 
     def _finish(self, attempts: Iterable[Ended]) -> None:
+        messages = []
         for work, end in attempts:
-            self._queue_end(work, end)
-        self.sender.flush()
-
-    def _queue_end(self, work: Work, end: End) -> None:
-        if self._must_wait(work, end) or work.context.cancelled or self._is_extra:
-            _start_thread(partial(self._finish_later, work, end))
-        else:
-            self.sender.queue(self._end(work, end))
+            if self._must_wait(work, end) or work.context.cancelled or self._is_extra:
+                _start_thread(partial(self._finish_later, work, end))
+            else:
+                messages += self._end(work, end)
+        self.sender.post(messages)
 
     def _finish_later(self, work: Work, end: End) -> None:
         self._wait_for_work(work, end)
@@ -116,7 +114,7 @@ class ThreadExecutor(Executor):
             self._threads[work] = threading.get_ident()
             end = variables.for_attempt().run(self._run, work)
             del self._threads[work]
-            self._queue_end(work, end)
+            self._finish([(work, end)])
 
     def _event_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -15,13 +15,9 @@ class WorkQueue(Generic[T]):
 
     While items are queued, one idle thread is being woken. It wakes the next one before it returns, so no
     item waits behind a handler that blocks. The thread that became idle last is woken first.
-
-    `get` also calls `flush` to report the caller's previous item, unless it can leave that to the thread that
-    is being woken. A series of items that never release the GIL then needs one thread and one write.
     """
 
-    def __init__(self, flush: Callable[[], None]) -> None:
-        self._flush = flush
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._items: deque[T] = deque()
         self._idle: list[threading.Lock] = []
@@ -41,16 +37,11 @@ class WorkQueue(Generic[T]):
                 if self._items:
                     item = self._items.popleft()
                     self._wake()
-                    if self._is_waking and not was_woken:
-                        return item
-                    break
+                    return item
                 wakeup = threading.Lock()
                 wakeup.acquire()
                 self._idle.append(wakeup)
-            self._flush()
             was_woken = wakeup.acquire()
-        self._flush()
-        return item
 
     def _wake(self) -> None:
         if self._items and self._idle and not self._is_waking:
