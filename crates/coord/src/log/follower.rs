@@ -22,7 +22,7 @@ use crate::{Layout, Link};
 const YIELD_EVERY: u64 = 16;
 
 /// Upper bound on segments that are read at the same time.
-const READ_AT_A_TIME: usize = 16;
+const READ_AT_A_TIME: usize = 64;
 
 /// Copy of the log in memory, which can be kept up to date while another node writes the log.
 #[derive(Debug)]

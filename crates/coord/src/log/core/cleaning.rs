@@ -8,8 +8,15 @@ use crate::log::codec::{Encoder, HEADER_BYTES};
 /// Number of segments up to which the log is not compacted for having too many, even if they are nearly empty.
 const SEGMENTS_FLOOR: u64 = 1024;
 
-/// Number of bytes in a segment that should still be needed, on average. If a log of more than [`SEGMENTS_FLOOR`]
-/// segments has less, its segments are merged.
+/// Live bytes for which the log may have one more segment, up to [`SPARSE_SEGMENTS_MAX`]. Merging small segments requires a pass
+/// over all live records, so this is also about the amount that each small commit has to rewrite.
+const SPARSE_LIVE_BYTES: u64 = 2 * 1024;
+
+/// Upper bound on the segments that [`SPARSE_LIVE_BYTES`] allows. A new leader reads each one, and their names have to fit into
+/// the 1 MB responses that ZooKeeper's own tools accept.
+const SPARSE_SEGMENTS_MAX: u64 = 24 * 1024;
+
+/// Live bytes for which the log may have one more segment in any case.
 const SEGMENT_LIVE_BYTES: u64 = 16 * 1024;
 
 /// Number of segments up to which the log is not compacted, even if a ZooKeeper quota allows only few nodes.
@@ -67,8 +74,9 @@ impl<T> Core<T> {
     /// Returns the number of segments above which the log is compacted.
     fn segments_max(&self) -> u64 {
         let (live, segment) = (self.index.live_bytes(), self.bounds.segment_bytes as u64);
+        let sparse = (live / SPARSE_LIVE_BYTES).min(SPARSE_SEGMENTS_MAX);
         // At most half of what a quota allows, but never fewer than the live data needs.
-        (SEGMENTS_FLOOR + live / SEGMENT_LIVE_BYTES.min(segment / 4))
+        (SEGMENTS_FLOOR + sparse.max(live / SEGMENT_LIVE_BYTES.min(segment / 4)))
             .min((self.bounds.segments_max / 2).max(SEGMENTS_LEAST + 2 * live / segment))
     }
 

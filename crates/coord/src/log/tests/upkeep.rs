@@ -34,7 +34,7 @@ async fn many_small_segments_are_merged() {
         log.handle().append(put(key, 1, "small")).unwrap().await.unwrap();
     }
     let stats = log.handle().stats();
-    assert!(stats.segments <= 1024 + stats.live_bytes / 4096 + 4, "{stats:?}");
+    assert!(stats.segments <= 1024 + stats.live_bytes / 2048 + 4, "{stats:?}");
     drop(log);
     let (_, _log, live) = term(&service).await;
     assert_eq!(live.len(), 3000);
@@ -51,10 +51,10 @@ async fn a_lightly_loaded_log_is_compacted_without_large_segments() {
     futures::future::try_join_all(commits).await.unwrap();
     let oldest = || service.segments().remove(0).0;
     let (mut deletions, mut before) = (0, oldest());
-    for revision in 1..=1_100 {
+    for revision in 1..=1_250 {
         handle.append(put(0, revision, &record)).unwrap().await.unwrap();
-        // Nothing is deleted below 1,024 segments.
-        if revision > 1_000 {
+        // Nothing is deleted below about 1,190 segments.
+        if revision > 1_150 {
             let now = oldest();
             deletions += usize::from(std::mem::replace(&mut before, now) != before);
         }
