@@ -3,8 +3,12 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, fadvise};
 
 /// A directory of files.
 pub(super) trait Disk: Debug + Send + Sync {
@@ -49,6 +53,9 @@ pub(super) trait DiskFile: Debug + Send {
     /// After an error, nothing written since the last success may be relied on. Do not retry: the kernel reports a failed
     /// write-back only once, so the next call can succeed without having written anything.
     fn sync(&mut self) -> io::Result<()>;
+
+    /// Advises the kernel to drop a synced range from the page cache, because only a recovery will read it.
+    fn evict(&self, _range: Range<u64>) {}
 }
 
 /// A directory in the file system.
@@ -154,6 +161,13 @@ impl DiskFile for RealFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn evict(&self, range: Range<u64>) {
+        if let Some(bytes) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
+            // A failure only leaves the pages in the cache.
+            let _ = fadvise(&self.0, range.start, Some(bytes), Advice::DontNeed);
+        }
     }
 }
 

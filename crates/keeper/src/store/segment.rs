@@ -13,10 +13,14 @@ const MAGIC: &[u8; 8] = b"keeplog\n";
 const VERSION: u32 = 1;
 pub(super) const TEMPORARY: &str = "log.tmp";
 /// Bounds on the zeros written after the records at a time. Between these bounds, the length of the segment doubles each
-/// time. With more than 1 MiB, the sync that covers the zeros would get slow. The bounds are smaller in tests, so that tests
+/// time. More zeros would noticeably delay the sync that covers them. The bounds are smaller in tests, so that tests
 /// reach them.
 const AHEAD_BYTES_MIN: u64 = if cfg!(test) { 2048 } else { 64 * 1024 };
-const AHEAD_BYTES_MAX: u64 = if cfg!(test) { 4096 } else { 1024 * 1024 };
+const AHEAD_BYTES_MAX: u64 = if cfg!(test) { 4096 } else { 256 * 1024 };
+/// Size of a write after which no zeros follow. Such writes would use them up after a few syncs, and double the disk traffic.
+const LARGE_WRITE_BYTES: usize = 32 * 1024;
+/// Step in which synced records are dropped from the page cache. The latest step remains cached.
+const EVICTION_BYTES: u64 = 1024 * 1024;
 const ZEROS: &[u8] = &[0; 256 * 1024];
 
 /// Returns the file name of the segment for the transactions after `base`.
@@ -54,6 +58,8 @@ pub(super) struct Writer {
     end: u64,
     /// Length of the file. All bytes from `end` on are zeros.
     allocated: u64,
+    /// Offset up to which the file was dropped from the page cache.
+    evicted: u64,
 }
 
 impl Writer {
@@ -69,7 +75,7 @@ impl Writer {
     pub(super) fn prepare(disk: &dyn Disk, base: i64) -> io::Result<Self> {
         let mut file = disk.create(TEMPORARY)?;
         file.write_at(0, &header(base))?;
-        let mut writer = Self { file, base, end: HEADER_BYTES, allocated: HEADER_BYTES };
+        let mut writer = Self { file, base, end: HEADER_BYTES, allocated: HEADER_BYTES, evicted: 0 };
         writer.zero_ahead()?;
         writer.file.sync()?;
         Ok(writer)
@@ -77,7 +83,13 @@ impl Writer {
 
     /// Continues a segment that was read by [`scan`].
     pub(super) fn resume(file: Box<dyn DiskFile>, scanned: &Scanned) -> Self {
-        Self { file, base: scanned.base, end: scanned.end, allocated: scanned.len.max(scanned.end) }
+        Self {
+            file,
+            base: scanned.base,
+            end: scanned.end,
+            allocated: scanned.len.max(scanned.end),
+            evicted: 0,
+        }
     }
 
     /// Returns the zxid of the last transaction before this segment.
@@ -91,6 +103,9 @@ impl Writer {
         self.end += records.len() as u64;
         if self.end > self.allocated {
             self.allocated = self.end;
+            if records.len() >= LARGE_WRITE_BYTES {
+                return Ok(());
+            }
             match self.zero_ahead() {
                 // The records themselves have been written. If the disk stays full, the next write fails.
                 Err(error)
@@ -115,7 +130,12 @@ impl Writer {
 
     /// Makes all appended records durable (fdatasync).
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.file.sync()
+        self.file.sync()?;
+        if self.end >= self.evicted + 2 * EVICTION_BYTES {
+            self.file.evict(self.evicted..self.evicted + EVICTION_BYTES);
+            self.evicted += EVICTION_BYTES;
+        }
+        Ok(())
     }
 
     /// Ends the segment with a record that says that a further segment follows, and frees unused space. The next segment

@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 const PIECE_HEADER_BYTES: usize = 8;
 /// Bytes of a snapshot written between two syncs. With small steps, a snapshot can be given up quickly, and the syncs of the
 /// log do not wait long for the disk.
-pub(super) const SYNC_EVERY_BYTES: u64 = 8 * 1024 * 1024;
+pub(super) const SYNC_EVERY_BYTES: u64 = 1024 * 1024;
 pub(super) const TEMPORARY: &str = "snapshot.tmp";
 
 /// Returns the file name of the snapshot of the state after `zxid`.
@@ -89,6 +89,7 @@ impl Pieces {
         self.unsynced += out.len() as u64;
         if self.unsynced >= SYNC_EVERY_BYTES {
             self.file.sync()?;
+            self.file.evict(self.offset - self.unsynced..self.offset);
             self.unsynced = 0;
         }
         Ok(())
