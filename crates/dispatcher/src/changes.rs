@@ -83,7 +83,23 @@ impl<R> Journal<R> {
     pub(crate) fn add(&mut self, news: impl IntoIterator<Item = Entry>) {
         let before = self.pending.len();
         let turn = self.turn + 1;
-        self.pending.extend(news.into_iter().map(|entry| (turn, entry)));
+        let mut repeats = 0;
+        for entry in news {
+            // A long series of similar moves will be merged anyway, so its rest needs no memory.
+            match (self.pending[before..].last_mut(), &entry.news) {
+                (Some((_, Entry { news: FeedEvent::Moved(last), .. })), FeedEvent::Moved(moved))
+                    if last.merge_key() == moved.merge_key() =>
+                {
+                    repeats += 1;
+                    if repeats > entry::ALONE_MAX {
+                        last.merge(moved);
+                        continue;
+                    }
+                }
+                _ => repeats = 0,
+            }
+            self.pending.push((turn, entry));
+        }
         if self.pending.len() > before {
             self.turn = turn;
         }

@@ -50,7 +50,7 @@ use self::last_results::LastResults;
 use self::purged::Purged;
 use self::runs::Runs;
 use self::schedules::UnfinishedRuns;
-use self::table::{Table, UNPACKED_MAX};
+use self::table::{Table, UNPACKED_MAX, UNRETAINED_MAX};
 use self::tolerances::Tolerances;
 use self::unarchived::Unarchived;
 use self::unique::UniqueTasks;
@@ -79,8 +79,7 @@ const MANY: usize = 20_000;
 pub struct Database {
     tasks: Table,
     keys: BTreeMap<String, TaskId>,
-    /// Tasks in the order of submission.
-    all: BTreeMap<u64, TaskId>,
+    /// The tasks of each state, in the order of submission.
     by_state: BTreeMap<TaskState, BTreeMap<u64, TaskId>>,
     finished: Box<Finished>,
     /// Latest submission time of all tasks, in milliseconds since 1970. Because the clocks of leaders differ, a task can have an
@@ -184,6 +183,10 @@ impl Database {
         self.open_len() > UNPACKED_MAX
     }
 
+    fn retains_records(&self) -> bool {
+        self.open_len() > UNRETAINED_MAX
+    }
+
     /// Prepares the database for a new term of leadership. From now on, new records get higher revision numbers than all earlier
     /// ones, because the log ignores a record with a lower number.
     pub fn begin(&mut self, term: Epoch) {
@@ -222,11 +225,11 @@ impl Drop for Database {
         if self.tasks.len() < MANY {
             return;
         }
-        let (tasks, keys, all) = (take(&mut self.tasks), take(&mut self.keys), take(&mut self.all));
+        let (tasks, keys) = (take(&mut self.tasks), take(&mut self.keys));
         let (by_state, finished) = (take(&mut self.by_state), take(&mut self.finished));
         let kept = (take(&mut self.kept_keys), take(&mut self.kept_by_end));
         let indices = (take(&mut self.ages), take(&mut self.failures));
-        let freed = move || drop((tasks, keys, all, by_state, finished, kept, indices));
+        let freed = move || drop((tasks, keys, by_state, finished, kept, indices));
         // The thread only frees memory, so it need not be joined. If it cannot start, the memory is freed here.
         drop(std::thread::Builder::new().name("taskd-free".to_owned()).spawn(freed));
     }

@@ -83,6 +83,11 @@ impl<T: Copy + Ord> EvictionQueue<T> {
         self.change(account, |sum, items| if items.remove(&item) { sum.saturating_sub(weight) } else { sum });
     }
 
+    /// Changes the weight of one of the account's items.
+    pub(crate) fn reweigh(&mut self, account: Account, from: u64, to: u64) {
+        self.change(account, |sum, _| sum.saturating_sub(from) + to);
+    }
+
     /// Returns the lowest item of all accounts.
     pub(crate) fn first(&self) -> Option<T> {
         self.heads.first().copied()
@@ -103,18 +108,22 @@ impl<T: Copy + Ord> EvictionQueue<T> {
     /// Changes the items of an account. `change` returns their new weight.
     fn change(&mut self, account: Account, change: impl FnOnce(u64, &mut BTreeSet<T>) -> u64) {
         let (weight, items) = self.accounts.entry(account).or_default();
-        if let Some(head) = items.first() {
-            self.by_weight.remove(&(*weight, *head));
-            self.heads.remove(head);
+        let (old_weight, old_head) = (*weight, items.first().copied());
+        *weight = change(old_weight, items);
+        let (new_weight, new_head) = (*weight, items.first().copied());
+        self.weight -= old_weight;
+        if let Some(head) = old_head {
+            self.by_weight.remove(&(old_weight, head));
         }
-        self.weight -= *weight;
-        *weight = change(*weight, items);
-        if let Some(head) = items.first() {
-            self.weight += *weight;
-            self.by_weight.insert((*weight, *head));
-            self.heads.insert(*head);
+        if let Some(head) = new_head {
+            self.weight += new_weight;
+            self.by_weight.insert((new_weight, head));
         } else {
             self.accounts.remove(&account);
+        }
+        if old_head != new_head {
+            old_head.inspect(|head| _ = self.heads.remove(head));
+            self.heads.extend(new_head);
         }
     }
 }

@@ -15,9 +15,11 @@ fn main() -> ExitCode {
             if let Some(code) = runner::shim::reap_if_pid_1() {
                 return code;
             }
-            // Returns freed pages to the kernel immediately. With a delay, small allocations reuse pages that are still fully
-            // resident, and a server's memory grows toward the sum of its threads' peaks.
-            mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+            // Returns freed pages to the kernel after 10 ms, which lets consecutive commits reuse their buffers. With the default
+            // delay, small allocations occupy fully resident pages, and memory grows toward the sum of the threads' peaks.
+            if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+                mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 10);
+            }
         }
         _ => {}
     }

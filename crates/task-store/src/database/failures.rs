@@ -124,7 +124,8 @@ impl Database {
 
     fn group_view(&self, group: u64) -> Option<FailureGroup> {
         let (_, newest) = self.failures.members.range((group, 0)..=(group, u64::MAX)).next_back()?;
-        let (task, counts) = (self.get(*self.all.get(newest)?)?, self.failures.counts.get(&group)?);
+        let id = self.by_state.values().find_map(|ids| ids.get(newest))?;
+        let (task, counts) = (self.get(*id)?, self.failures.counts.get(&group)?);
         let mut view = FailureGroup::default();
         view.kind.clone_from(&task.spec.kind);
         view.id = Some(group_id(&view.kind, group).to_string());

@@ -169,7 +169,15 @@ impl Finished {
 
     /// Sets the number of bytes that a finished task occupies in the log.
     pub(super) fn weigh(&mut self, end: End, bytes: u64) {
-        if let Some(entry) = self.take(end) {
+        // Every task passes through this group, so it is updated in place.
+        if let Some(entry) = self.all.get_mut(&end).filter(|entry| entry.group == Group::Other) {
+            let before = std::mem::replace(&mut entry.bytes, bytes);
+            self.bytes = self.bytes.saturating_sub(before) + bytes;
+            if entry.is_for_worker {
+                self.result_bytes = self.result_bytes.saturating_sub(before) + bytes;
+            }
+            self.evictable.reweigh(entry.account, before, bytes);
+        } else if let Some(entry) = self.take(end) {
             self.put(end, Entry { bytes, ..entry });
         }
     }

@@ -69,7 +69,7 @@ impl Database {
                     self.index(task);
                     self.weigh(id, bytes);
                     // The recovery reads every task, so only the leader packs them.
-                    if self.has_large_backlog() {
+                    if self.retains_records() {
                         self.tasks.retain_record(key, &body);
                     }
                 }
@@ -137,7 +137,6 @@ impl Database {
     pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
         let mut task = self.tasks.remove(id.as_u128())?;
         self.accounts.remove(&mut task);
-        self.all.remove(&task.order);
         self.runs.remove(&task);
         self.last_results.moved(&task, task.finished_ms, None);
         self.unfinished_runs.remove(&task);
@@ -188,7 +187,7 @@ mod tests {
         format!(
             "{:?}",
             (
-                (&db.tasks, &db.keys, &db.all, by_state, &db.finished),
+                (&db.tasks, &db.keys, by_state, &db.finished),
                 (db.newest_ms, &db.kept_keys, &db.kept_by_end, &db.schedules, &db.meta),
                 (db.settings.quotas().collect::<Vec<_>>(), db.settings.drains().collect::<Vec<_>>()),
             )

@@ -144,7 +144,7 @@ impl Database {
             return None;
         }
         let count = |state| self.by_state.get(state).map_or(0, std::collections::BTreeMap::len);
-        let all: usize = if states.is_empty() { self.all.len() } else { states.iter().map(count).sum() };
+        let all: usize = if states.is_empty() { self.tasks.len() } else { states.iter().map(count).sum() };
         let steps = if filter.without_steps { self.runs.count_steps(states) } else { 0 };
         Some(all.saturating_sub(steps) as u64)
     }
@@ -184,11 +184,8 @@ impl Database {
             _ => Unbounded,
         };
         let range = (Unbounded, until);
-        if states.is_empty() {
-            return Box::new(self.all.range(range).rev().map(|(order, id)| (Cursor::Order(*order), *id)));
-        }
-        let indices = states.iter().filter_map(|state| self.by_state.get(state));
-        let mut heads: Vec<_> = indices.map(|ids| ids.range(range).rev().peekable()).collect();
+        let indices = self.by_state.iter().filter(|(state, _)| states.is_empty() || states.contains(state));
+        let mut heads: Vec<_> = indices.map(|(_, ids)| ids.range(range).rev().peekable()).collect();
         Box::new(std::iter::from_fn(move || {
             let orders = heads.iter_mut().enumerate().filter_map(|(at, ids)| Some((*ids.peek()?.0, at)));
             let (_, newest) = orders.max()?;

@@ -11,21 +11,25 @@ use bytes::Bytes;
 use coord::log::KeyMap;
 use proto::task::TaskState;
 
+use super::accounts::narrow;
 use super::usage::{Used, weigh};
 use crate::record::{self, Charge, Task};
 
 /// Number of unfinished tasks up to which none is packed, so that a burst costs no decoding.
 pub(super) const UNPACKED_MAX: usize = 16_384;
 
+/// Number of unfinished tasks from which records are retained, so that a backlog that keeps growing can pack its first tasks too.
+pub(super) const UNRETAINED_MAX: usize = 1_024;
+
 /// Number of the map's 256 shards that one sweep visits.
-const SHARDS_PER_SWEEP: u8 = 2;
+const SHARDS_PER_SWEEP: u8 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
     slots: KeyMap<Slot>,
     next_shard: u8,
     /// The kind of the latest packed task, which the next one usually shares.
-    last_kind: Arc<str>,
+    last_kind: Arc<String>,
 }
 
 /// At least one of the fields is set. They are boxed, because a map leaves up to half of its entries unused.
@@ -41,8 +45,8 @@ struct Packed {
     charge: Charge,
     held_until_ms: u64,
     /// The kind and the size of the payload, so that a new quota need not decode every task.
-    kind: Arc<str>,
-    payload_bytes: u64,
+    kind: Arc<String>,
+    payload_bytes: u32,
 }
 
 impl Packed {
@@ -140,7 +144,9 @@ impl Table {
     /// Returns the kind of each task, and its contribution to that kind's quota.
     pub(super) fn weights(&self) -> impl Iterator<Item = (&str, Used)> {
         self.slots.iter().filter_map(|(_, slot)| match &slot.packed {
-            Some(packed) => Some((&*packed.kind, Used { queued: 1, bytes: packed.payload_bytes })),
+            Some(packed) => {
+                Some((packed.kind.as_str(), Used { queued: 1, bytes: packed.payload_bytes.into() }))
+            }
             None => slot.task.get().map(|task| (task.spec.kind.as_str(), weigh(task))),
         })
     }
@@ -150,14 +156,14 @@ impl Table {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let Some(task) = slot.task.get().filter(|task| can_be_packed(task)) else { return };
         if *self.last_kind != task.spec.kind {
-            self.last_kind = task.spec.kind.as_str().into();
+            self.last_kind = Arc::new(task.spec.kind.clone());
         }
         slot.packed = Some(Box::new(Packed {
             record: record.clone(),
             charge: task.charge,
             held_until_ms: task.held_until_ms,
             kind: Arc::clone(&self.last_kind),
-            payload_bytes: weigh(task).bytes,
+            payload_bytes: narrow(weigh(task).bytes),
         }));
     }
 
@@ -228,6 +234,19 @@ mod tests {
     }
 
     #[test]
+    fn a_backlog_that_grows_gradually_packs_its_first_tasks() {
+        let mut db = Database::default();
+        for (count, task) in backlog().iter().enumerate() {
+            db.insert(task.clone());
+            db.take_changes();
+            if count == UNPACKED_MAX - 1 {
+                assert_eq!(sweep(&mut db), UNPACKED_MAX);
+            }
+        }
+        assert_eq!(sweep(&mut db), UNRETAINED_MAX);
+    }
+
+    #[test]
     fn a_sweep_loses_no_unwritten_change() {
         let mut db = backlog();
         db.take_changes();
@@ -247,7 +266,7 @@ mod tests {
         let mut db = Database::replay(live).unwrap();
         db.begin(Epoch(2));
         (0..COUNT).for_each(|number| db.charge(id(number)));
-        assert_eq!((db.tasks.unpacked().count(), sweep(&mut db)), (COUNT, UNPACKED_MAX));
+        assert_eq!((db.tasks.unpacked().count(), sweep(&mut db)), (COUNT, UNRETAINED_MAX));
         for number in 0..COUNT {
             db.take_out(id(number)).unwrap();
         }

@@ -43,7 +43,6 @@ impl Database {
     /// Adds a task to the indices.
     pub(super) fn index(&mut self, task: Box<Task>) {
         self.order_next = self.order_next.max(task.order.max(task.outcome_order) + 1);
-        self.all.insert(task.order, task.id);
         self.by_state.entry(task.state()).or_default().insert(task.order, task.id);
         if let Some(key) = &task.spec.idempotency_key {
             // A key that was free again may belong to a newer task, too.

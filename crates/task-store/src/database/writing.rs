@@ -49,7 +49,7 @@ impl Database {
         self.save_aliases();
         changes.extend(self.entries.take_new());
         let mut encoder = TaskEncoder::default();
-        let packs = self.has_large_backlog();
+        let (retains, packs) = (self.retains_records(), self.has_large_backlog());
         let (mut first, mut others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.dirty));
         first.retain(|id| others.remove(id));
         for id in first.into_iter().chain(others) {
@@ -64,9 +64,11 @@ impl Database {
                 self.charge(id);
                 if is_final {
                     self.weigh(id, bytes);
-                } else if packs {
+                } else if retains {
                     self.tasks.retain_record(id.as_u128(), &body);
-                    self.tasks.pack(id.as_u128());
+                    if packs {
+                        self.tasks.pack(id.as_u128());
+                    }
                 }
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }

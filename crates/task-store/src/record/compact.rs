@@ -1,12 +1,56 @@
 //! Compact encoding of wire types in the log: fields with default values are left out, and readers fill them in.
 
+use std::collections::BTreeMap;
+
 use proto::history::Steps;
-use proto::task::{Attempt, AttemptEnd, Leftovers, Usage};
+use proto::schedule::Origin;
+use proto::task::{Attempt, AttemptEnd, Leftovers, LostPolicy, Retries, Rules, TaskSpec, Usage};
 use proto::{ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 use serde::{Serialize, Serializer};
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// The stored form of [`TaskSpec`]. It cannot use [`proto::task::without_defaults`], which stored fingerprints depend on and which
+/// therefore never changes. Tests derive `Deserialize` so that the compiler reports a missing field.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(serde::Deserialize))]
+#[serde(remote = "TaskSpec")]
+pub(super) struct Spec {
+    kind: String,
+    #[serde(with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    payload: Vec<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    priority: i32,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<String, String>,
+    #[serde(serialize_with = "retries", skip_serializing_if = "is_default")]
+    retries: Retries,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_timeout_ms: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    on_lost: LostPolicy,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    idempotency_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<Box<Rules>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<Box<Origin>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<Box<str>>,
+}
+
+/// Encodes the retries as a list without field names, except in JSON. Every release reads both forms.
+fn retries<S: Serializer>(retries: &Retries, to: S) -> Result<S::Ok, S::Error> {
+    let Retries { max, backoff_ms, backoff_ms_max } = *retries;
+    if to.is_human_readable() {
+        retries.serialize(to)
+    } else {
+        (max, backoff_ms, backoff_ms_max).serialize(to)
+    }
 }
 
 /// Encodes each step as a list without field names, which saves space in the many records that have steps.

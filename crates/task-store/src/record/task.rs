@@ -34,7 +34,7 @@ pub struct Task {
     /// Number of the task in the order of submission.
     pub(crate) order: u64,
     /// The task as it was submitted. A large payload is stored separately, at the place that `body` names.
-    #[serde(serialize_with = "proto::task::without_defaults")]
+    #[serde(serialize_with = "compact::Spec::serialize")]
     pub spec: TaskSpec,
     /// Location of the payload, if it is too large for the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
