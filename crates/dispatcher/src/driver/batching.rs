@@ -17,9 +17,12 @@ const WINDOW: Duration = Duration::from_millis(5);
 /// Age at which a batch is released without a submission.
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
-/// Upper bound on the mean interval between submissions. In a slower stream, the worker's requests fit between the submissions,
-/// and postponing them would only delay the starts.
-const INTERVAL_MAX: Duration = Duration::from_millis(3);
+/// Mean interval between submissions up to which [`WINDOW`] applies. In a slower stream, it would only delay the starts, so the
+/// next submission releases the batch.
+const QUICK_INTERVAL_MAX: Duration = Duration::from_micros(2_500);
+
+/// Mean interval between submissions up to which requests are postponed.
+const INTERVAL_MAX: Duration = Duration::from_millis(6);
 
 /// Number of submissions that the mean interval covers. With fewer, a slow stream of random arrivals would often look quick.
 const SMOOTHING: u32 = 32;
@@ -66,8 +69,9 @@ impl<T> Batch<T> {
     }
 
     pub(super) fn is_due(&self, now: Instant) -> bool {
+        let window = if self.interval <= QUICK_INTERVAL_MAX { WINDOW } else { Duration::ZERO };
         self.requests.first().is_some_and(|(since, _)| {
-            now >= *since + DELAY_MAX || self.submitted_at.is_some_and(|at| at >= *since + WINDOW)
+            now >= *since + DELAY_MAX || self.submitted_at.is_some_and(|at| at >= *since + window)
         })
     }
 
@@ -85,17 +89,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn random_arrivals_open_a_batch_only_at_a_high_rate() {
-        for (per_second, expected) in [(200.0, 0..50), (1_000.0, 9_900..10_001)] {
+    fn random_arrivals_wait_for_a_batch_only_at_a_high_rate() {
+        let cases =
+            [(20.0, 0..1, 0..1), (200.0, 9_900..10_001, 0..5), (1_000.0, 9_900..10_001, 9_800..10_001)];
+        for (per_second, opens, waits) in cases {
             let (mut batch, mut now, mut rng) =
                 (Batch::<()>::new(), Instant::now(), StdRng::seed_from_u64(1));
-            let opened = (0..10_000).filter(|_| {
+            let (mut opened, mut waited) = (0, 0);
+            for _ in 0..10_000 {
                 now += Duration::from_secs_f64(-(1.0 - rng.random::<f64>()).ln() / per_second);
+                batch.push(now, ());
                 batch.submitted(now);
-                batch.is_open(now)
-            });
-            let opened = opened.count();
-            assert!(expected.contains(&opened), "{opened} at {per_second} per second");
+                opened += u32::from(batch.is_open(now));
+                waited += u32::from(!batch.is_due(now));
+                batch.take();
+            }
+            assert!(opens.contains(&opened) && waits.contains(&waited), "{opened}, {waited} at {per_second}");
         }
     }
 }
