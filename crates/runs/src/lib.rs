@@ -53,7 +53,7 @@ pub use self::gates::{signal, why_gate};
 pub use self::nodes::Health;
 pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};
-pub use self::workflows::{replay, review_decisions, suspended_workflows};
+pub use self::workflows::{replay, review_decisions, workflow_problems};
 pub use self::workspaces::workspace_states;
 
 /// A run's position in the order of submission, and its ID.

@@ -40,7 +40,7 @@ pub use self::history::replay;
 pub use self::review::review_decisions;
 pub(crate) use self::signals::{is_replaced, signal_without_gate};
 pub(crate) use self::tasks::account_of_steps;
-pub use self::views::suspended_workflows;
+pub use self::views::workflow_problems;
 pub(crate) use self::views::{why, workflow_view};
 
 /// The workflows that have started and not finished.

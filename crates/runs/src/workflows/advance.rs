@@ -61,7 +61,7 @@ impl Runs {
         let parked = if let Action::Finish(conclusion) = action {
             self.workflows.growth.leave(account, workflow.registered_bytes);
             finish(engine, now, id, *workflow, *conclusion);
-            self.due.extend(self.workflows.throttle.return_pass(account, id));
+            self.due.extend(self.workflows.throttle.finish(account, id, stage));
             None
         } else {
             match self.perform(engine, turn, action) {
@@ -246,7 +246,7 @@ impl Workflows {
             }
             is_deferred = engine.is_crowded(account);
         }
-        (!is_deferred || throttle.begun.insert(account))
+        (!is_deferred || throttle.take_opening(account))
             && (!needs_pass || throttle.take_pass(turn.now.at, account, id))
     }
 }

@@ -1,7 +1,7 @@
 //! Limits the growth of workflows in an [overfull](Engine::overfull_reserve) log.
 //!
 //! Each account has a *limit*, which starts at its size. Its steps and decisions are created and started only below that limit.
-//! The accounts that have reached their limits share a fixed increase per second.
+//! The accounts that have reached their limits share a fixed increase per second, and those that wait for it come first.
 //!
 //! **Growth is slow:** the sum of the limits rises by one reserve per hour, whatever the number of accounts. A new leader starts
 //! from the current sizes, so it has to earn the headroom before any task starts.
@@ -17,7 +17,7 @@ use proto::finding::{Finding, finding};
 use task_engine::{Control, Engine};
 use task_store::Account;
 
-use super::throttle::Throttle;
+use super::throttle::{Lane, Throttle};
 
 /// Number of scans, which are one second apart, in which all limits together rise by the size of the reserve.
 const SCANS_PER_RESERVE: u64 = 3_600;
@@ -31,13 +31,28 @@ const HEADROOMS_TO_BEGIN: u64 = 2;
 /// Multiple of the headroom by which a limit can lag behind the size. Many signals at once must not stop an account for hours.
 const HEADROOMS_OWED_MAX: u64 = 8;
 
-/// Smallest number of accounts among which one reserve is divided for their minimum limits.
+/// Smallest number of accounts among which one reserve is divided for [`Margins::small_bytes`].
 const SHARES_MIN: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     accounts: BTreeMap<Account, Usage>,
+    margins: Margins,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Margins {
     headroom: u64,
+    /// The size up to which an account needs no headroom, in bytes. Among many accounts, it is less than the headroom.
+    small_bytes: u64,
+}
+
+impl Margins {
+    /// Returns the size up to which an account with `limit` can add a task. `begins` is true for the first task of a workflow.
+    fn bytes_max(self, limit: u64, begins: bool) -> u64 {
+        let factor = if begins { HEADROOMS_TO_BEGIN } else { 1 };
+        limit.saturating_sub(self.headroom * factor).max(self.small_bytes / factor)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +62,8 @@ struct Usage {
     registered_bytes: u64,
     /// The limit in bytes, if the log was overfull at the last scan.
     limit: Option<u64>,
+    /// True if a workflow or a task has had to wait since the account last had room.
+    is_waiting: bool,
 }
 
 impl Usage {
@@ -73,42 +90,46 @@ impl Growth {
 
     /// Returns true if an account may create a task in an overfull log. `begins` is true for the first task of a workflow.
     pub(super) fn has_room(&self, engine: &Engine, account: Account, begins: bool) -> bool {
-        let needed = self.headroom * if begins { HEADROOMS_TO_BEGIN } else { 1 };
-        let usage = self.accounts.get(&account);
-        usage.is_some_and(|it| it.limit.is_some_and(|limit| it.bytes(engine, account) + needed <= limit))
+        let Some(usage) = self.accounts.get(&account) else { return false };
+        usage.limit.is_some_and(|limit| usage.bytes(engine, account) <= self.margins.bytes_max(limit, begins))
     }
 
     /// Sets, raises or removes the limits. Call this once per scan.
     pub(super) fn raise_limits(&mut self, engine: &mut Control<'_>, now: Instant, throttle: &mut Throttle) {
         self.accounts.retain(|_, usage| usage.workflows > 0);
         let reserve = engine.overfull_reserve();
-        engine.clear_workflow_limits();
+        let held = engine.clear_workflow_limits();
         let Some(reserve) = reserve else {
             return self.accounts.values_mut().for_each(|usage| usage.limit = None);
         };
-        self.headroom = reserve / HEADROOM_SHARE;
-        let (headroom, limit_min) = (self.headroom, reserve / SHARES_MIN.max(self.accounts.len() as u64));
+        let (headroom, small_bytes) =
+            (reserve / HEADROOM_SHARE, reserve / SHARES_MIN.max(self.accounts.len() as u64));
+        self.margins = Margins { headroom, small_bytes };
         let mut reached = Vec::new();
         for (account, usage) in &mut self.accounts {
             let bytes = usage.bytes(engine, *account);
-            let lowest = bytes.saturating_sub(headroom * HEADROOMS_OWED_MAX).max(limit_min);
+            let lowest = bytes.saturating_sub(headroom * HEADROOMS_OWED_MAX).max(small_bytes);
             let limit = usage.limit.insert(usage.limit.unwrap_or(bytes).max(lowest));
-            if *limit < bytes + headroom {
+            if bytes > self.margins.bytes_max(*limit, false) {
                 throttle.renew_passes(now, *account);
             }
-            if *limit < bytes + headroom * HEADROOMS_TO_BEGIN {
-                reached.push(limit);
-            }
+            let has_reached = bytes > self.margins.bytes_max(*limit, true);
+            usage.is_waiting |= held.contains(account) || throttle.first(&Lane::Space(*account)).is_some();
+            usage.is_waiting &= has_reached;
+            reached.extend(has_reached.then_some((usage.is_waiting, limit)));
+        }
+        if reached.iter().any(|(is_waiting, _)| *is_waiting) {
+            reached.retain(|(is_waiting, _)| *is_waiting);
         }
         let share = (reserve / SCANS_PER_RESERVE / reached.len().max(1) as u64).max(1);
-        reached.into_iter().for_each(|limit| *limit += share);
+        reached.into_iter().for_each(|(_, limit)| *limit += share);
         self.accounts.keys().for_each(|account| self.apply_limit(engine, *account, throttle));
     }
 
     /// Passes the limit of an account, if it has one, to the engine, which holds the queued tasks.
     pub(super) fn apply_limit(&self, engine: &mut Control<'_>, account: Account, throttle: &Throttle) {
         if let Some(Usage { limit: Some(limit), registered_bytes, .. }) = self.accounts.get(&account) {
-            let bytes_max = limit.saturating_sub(registered_bytes + self.headroom);
+            let bytes_max = self.margins.bytes_max(*limit, false).saturating_sub(*registered_bytes);
             engine.limit_workflows(account, bytes_max, throttle.is_contended(account));
         }
     }

@@ -4,8 +4,9 @@
 //! a *pass*, with which they exceed the limits, and the others wait in a *lane*. Those that are furthest come first, because only
 //! finishing frees their space.
 //!
-//! A workflow loses its pass when it waits or is slow, and one workflow of a crowded account can begin after each scan. No lane
-//! therefore depends on a workflow finishing. The [limits](super::growth) of an overfull log slow the resulting growth.
+//! A workflow loses its pass when it waits or is slow, and one workflow of a crowded account can begin after each scan, besides
+//! those that replace finished ones. No lane therefore depends on a workflow finishing. The [limits](super::growth) of an overfull
+//! log slow the resulting growth.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +41,8 @@ pub(super) struct Throttle {
     /// The holders of each account's passes, with the times at which the passes expire.
     passes: BTreeMap<Account, BTreeMap<TaskId, Instant>>,
     lanes: BTreeMap<Lane, BTreeSet<(Reverse<Stage>, Position)>>,
-    /// The crowded accounts in which a workflow has begun since the last scan.
-    pub(super) begun: BTreeSet<Account>,
+    /// The number of workflows that can begin in a crowded account until the next scan. It is one for an absent account.
+    openings: BTreeMap<Account, usize>,
 }
 
 impl Throttle {
@@ -65,6 +66,28 @@ impl Throttle {
     pub(super) fn return_pass(&mut self, account: Account, id: TaskId) -> Option<Position> {
         self.passes.get_mut(&account)?.remove(&id)?;
         self.first(&Lane::Space(account))
+    }
+
+    /// Returns true if a workflow can begin in a crowded account, and counts it.
+    pub(super) fn take_opening(&mut self, account: Account) -> bool {
+        let openings = self.openings.entry(account).or_insert(1);
+        openings.checked_sub(1).map(|left| *openings = left).is_some()
+    }
+
+    /// Releases the pass of a finished workflow, and lets another one replace it if it had begun. Returns the next in the lane.
+    pub(super) fn finish(&mut self, account: Account, id: TaskId, stage: Stage) -> Option<Position> {
+        self.return_pass(account, id);
+        let next = self.first(&Lane::Space(account))?;
+        *self.openings.entry(account).or_insert(1) += usize::from(stage.is_some());
+        Some(next)
+    }
+
+    /// Returns the kinds whose whole quota is too small for a step, each with a workflow that waits for it.
+    pub(super) fn oversized(&self) -> impl Iterator<Item = (&str, TaskId)> {
+        self.lanes.keys().filter_map(|lane| match lane {
+            Lane::Quota(kind, true) => Some((kind.as_str(), self.first(lane)?.1)),
+            _ => None,
+        })
     }
 
     /// Returns true if a workflow that has begun waits for space in this account.
@@ -93,7 +116,7 @@ impl Throttle {
             passes.retain(|_, expiry| now < *expiry);
             !passes.is_empty()
         });
-        self.begun.clear();
+        self.openings.clear();
         self.lanes.retain(|_, waiting| !waiting.is_empty());
         self.lanes.keys().filter_map(|lane| self.first(lane))
     }

@@ -13,6 +13,7 @@ use super::history::{History, Step};
 use super::plan::cleanup_outcome;
 use super::throttle::Lane;
 use super::{Workflows, growth};
+use crate::Runs;
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
 
@@ -22,7 +23,7 @@ const SUSPENDED: &str = "; suspended";
 /// Number of dependencies in one view, which keeps it within a frame.
 const DEPENDENCIES_MAX: usize = 10_000;
 
-/// Number of kinds with suspended workflows that the status names.
+/// Number of kinds that the status names for each type of problem.
 const KINDS_MAX: usize = 8;
 
 /// Returns the number of finished steps, and the condition that needs attention. It contains no data of the workflow.
@@ -96,7 +97,8 @@ pub(crate) fn why(
         (!workflow.awaited.tasks.contains(&task.id()), !needs_signal, task.order())
     };
     let (why, hint) = match (&workflow.parked, open.min_by_key(rank)) {
-        (Some((Lane::Quota(kind, _), _)), _) => {
+        (Some((Lane::Quota(kind, true), _)), _) => oversized_step(kind),
+        (Some((Lane::Quota(kind, false), _)), _) => {
             (format!("the next step waits for the quota of kind {kind:?}"), "taskd quota list".to_owned())
         }
         (Some((Lane::Space(_), _)), _) => (
@@ -119,8 +121,17 @@ pub(crate) fn why(
     Some((format!("{lead}; {why}"), Some(hint)))
 }
 
-/// Reports the kinds that have suspended workflows, and that an overfull log delays workflows. The errors are omitted, because every reader sees the status.
-pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
+/// Returns the reason and the hint for a step that can never fit into the quota of its kind.
+fn oversized_step(kind: &str) -> (String, String) {
+    (
+        format!("the payload of the next step exceeds the whole quota of kind {kind:?}"),
+        format!("cancel the workflow, or raise the quota: taskd quota set {kind} --bytes N"),
+    )
+}
+
+/// Reports suspended workflows, steps that exceed a whole quota, and the delays in an overfull log. The errors of workflows are
+/// omitted, because every reader sees the status.
+pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = Finding> {
     let suspended = engine.db().suspended_workflows().take(KINDS_MAX).filter_map(|(kind, count, decider)| {
         let subject = if count == 1 { "workflow" } else { "workflows" };
         let verb = if count == 1 { "is suspended because its" } else { "are suspended because their" };
@@ -128,7 +139,11 @@ pub fn suspended_workflows(engine: &Engine) -> impl Iterator<Item = Finding> {
         let hint = format!("see taskd task why {}", decider.step_of()?.run);
         Some(finding(format!("{count} {subject} of kind {kind:?} {verb} {cause}"), Some(hint), None))
     });
-    suspended.chain(growth::report(engine))
+    let oversized = runs.workflows.throttle.oversized().take(KINDS_MAX).map(|(kind, id)| {
+        let (reason, hint) = oversized_step(kind);
+        finding(format!("workflow {id} cannot continue: {reason}"), Some(hint), None)
+    });
+    suspended.chain(oversized).chain(growth::report(engine))
 }
 
 /// Returns a workflow with its steps and cleanups. If a step is `selected`, the others list no tasks.

@@ -56,10 +56,14 @@ pub(crate) struct Backpressure {
     /// The keys under which held tasks wait in the queue.
     holds: BTreeSet<String>,
     exempt: BTreeSet<TaskId>,
-    /// The unfinished tasks that their controller has exempted.
+    /// The tasks that their controller has exempted.
     pub(super) unheld: BTreeSet<TaskId>,
+    /// The size of `unheld` above which its finished tasks are removed. Tasks that wait for days must not cost time in each tick.
+    unheld_max: usize,
     /// The arguments of [`Control::limit_workflows`](super::Control::limit_workflows).
     pub(super) limits: BTreeMap<Account, (u64, bool)>,
+    /// The accounts in which a task has been held since their limits were set.
+    pub(super) limited: BTreeSet<Account>,
     next_search: Instant,
     /// The accounts in which a held step has started in the current [`OVERTAKE_INTERVAL`].
     overtaken: BTreeSet<Account>,
@@ -162,6 +166,7 @@ impl Engine {
         if cause == Cause::Results && task.is_in_workflow() && self.backpressure.overtaken.insert(account) {
             return None;
         }
+        self.backpressure.limited.extend(matches!(cause, Cause::Growth { .. }).then_some(account));
         // The key of a lock cannot contain a control character.
         let key = format!("\u{1}{cause:?} {account:?}");
         self.backpressure.holds.insert(key.clone());
@@ -188,7 +193,11 @@ impl Engine {
             self.backpressure.overtaken.clear();
             self.backpressure.next_overtake = now.at + OVERTAKE_INTERVAL;
         }
-        self.backpressure.unheld.retain(|id| self.db.get(*id).is_some_and(|task| !task.state().is_final()));
+        let Backpressure { unheld, unheld_max, .. } = &mut *self.backpressure;
+        if unheld.len() > *unheld_max {
+            unheld.retain(|id| self.db.get(*id).is_some_and(|task| !task.state().is_final()));
+            *unheld_max = unheld.len() * 2;
+        }
         let Some(space) = self.space().filter(|_| now.at >= self.backpressure.next_search) else { return };
         let (mut demands, mut visits) = (BTreeMap::new(), 0);
         for (account, results) in self.db.pinned_results() {

@@ -2,6 +2,7 @@
 
 pub(crate) mod runs;
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -78,8 +79,10 @@ impl Control<'_> {
     }
 
     /// Removes the limits of all accounts. In an overfull log, an account without a limit starts no step or decision.
-    pub fn clear_workflow_limits(&mut self) {
+    /// Returns the accounts whose limits have held a task since the previous call.
+    pub fn clear_workflow_limits(&mut self) -> BTreeSet<Account> {
         self.0.backpressure.limits.clear();
+        std::mem::take(&mut self.0.backpressure.limited)
     }
 
     /// Stores a named value in the log.

@@ -1,12 +1,13 @@
 //! Workflows in a log that large, waiting workflows have filled beyond its budget.
 
 use proto::TaskId;
+use proto::operate::Quota;
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
-use proto::workflow::{Decision, Replay};
+use proto::workflow::{Decision, NewStep, Replay, Work};
 
 use super::fixture::{ORDER, Shop, name_of, run, signal, step, succeed, workflow};
-use crate::core::tests::workers::fixture::KIND;
+use crate::core::tests::workers::fixture::{KIND, task};
 
 /// Size of the result of a large workflow, in bytes.
 const LARGE_BYTES: usize = 200_000;
@@ -145,6 +146,19 @@ fn a_stuck_account_delays_no_small_account_and_lets_a_large_one_reuse_its_space(
 }
 
 #[test]
+fn many_idle_accounts_neither_delay_a_small_account_nor_prolong_the_pause_of_a_large_one() {
+    const IDLE: usize = 130;
+    let mut shop = Shop::new();
+    (0..IDLE).for_each(|owner| _ = add_waiting(&mut shop, owner, LARGE_BYTES / 2));
+    let mut ids = add_queued(&mut shop, [0, IDLE], 16 * BUDGET);
+    ids.push(shop.submit(owned_by(IDLE + 1)));
+    finish_within(&mut shop, &ids[1..], 3);
+    assert_eq!((shop.task(ids[0]).state(), problems(&shop).len()), (TaskState::Running, 1));
+    shop.fail_over();
+    finish_within(&mut shop, &ids[..1], 90);
+}
+
+#[test]
 fn growth_is_multiplied_neither_by_accounts_nor_by_leader_changes() {
     const SECONDS: u64 = 900;
     const LEADERS: u64 = 10;
@@ -169,12 +183,12 @@ fn growth_is_multiplied_neither_by_accounts_nor_by_leader_changes() {
 }
 
 #[test]
-fn workflows_begin_in_an_account_that_waiting_workflows_have_crowded() {
+fn workflows_begin_and_replace_finished_ones_in_an_account_that_waiting_workflows_have_crowded() {
     let mut shop = Shop::new();
     (0..3).for_each(|_| _ = add_waiting(&mut shop, 0, LARGE_BYTES));
     shop.worker.request.kinds.clear();
     let mut ids = vec![shop.submit(owned_by(0))];
-    ids.extend((0..3).map(|_| shop.leader.submit(owned_by(0))));
+    ids.extend((0..30).map(|_| shop.leader.submit(owned_by(0))));
     shop.budget = Some(BUDGET);
     shop.worker.request.kinds = vec![ORDER.to_owned(), KIND.to_owned()];
     finish_within(&mut shop, &ids, 5);
@@ -206,4 +220,24 @@ fn queued_steps_start_one_by_one_while_running_steps_never_finish() {
     assert_eq!(shop.names(), "0 0");
     shop.pass(16_000);
     assert_eq!(shop.names(), "0 0 0 0 0");
+}
+
+#[test]
+fn a_step_that_exceeds_a_whole_quota_is_reported_until_the_quota_is_raised() {
+    let set_quota = |shop: &mut Shop, bytes| {
+        let quota = Quota { bytes: Some(bytes), ..Quota::default() };
+        shop.leader.core.engine.change_quotas(&[KIND], |settings| settings.set_quota(KIND, Some(quota)));
+    };
+    let mut shop = Shop::new();
+    set_quota(&mut shop, 100);
+    let id = shop.submit(workflow());
+    let large = TaskSpec { owner: None, payload: vec![b'1'; 101], ..task(&[]) };
+    shop.decide(run(vec![NewStep { work: Work::Task(Box::new(large)), ..step("large") }]));
+    assert!(shop.leader.why(id).contains("exceeds the whole quota"), "{}", shop.leader.why(id));
+    let [problem] = &problems(&shop)[..] else { panic!("one problem") };
+    assert!(problem.problem.starts_with(&format!("workflow {id} cannot continue")), "{problem:?}");
+
+    set_quota(&mut shop, 101);
+    shop.pass(1_000);
+    assert_eq!((shop.names().as_str(), problems(&shop)), ("large", Vec::new()));
 }
