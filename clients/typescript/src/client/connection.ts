@@ -14,6 +14,9 @@ import type { Settings } from "./settings.js";
 /** The time that a node has to respond, in addition to a requested wait, before the next node is tried. */
 export const RESPONSE_TIMEOUT_MS = 5000;
 
+/** A request is not repeated if less time remains. */
+const TRY_MS_MIN = 100;
+
 /** Below the 75 s after which a node closes an idle connection, and the 60 s of common proxies. */
 const IDLE_TIMEOUT_MS = 50_000;
 
@@ -38,6 +41,9 @@ export interface Request {
   waitMs?: number;
   signal?: AbortSignal;
 }
+
+/** A request that has timed out. */
+class NoResponse extends RequestError {}
 
 /** A `Connection`, or the router of an outbox. */
 export type Caller = Pick<Connection, "call">;
@@ -67,6 +73,7 @@ export class Connection {
     const { waitMs = 0, signal } = request;
     const start = performance.now();
     let deadline = start + timeoutMs;
+    let previous: RequestError | undefined;
     for (let failures = 1; ; failures++) {
       const sent = performance.now();
       try {
@@ -80,14 +87,8 @@ export class Connection {
         // The time for which the node was asked to hold the request is not part of the timeout.
         deadline += Math.min(now - sent, waitMs);
         const pauseMs = failures < this.#endpoints.length ? 0 : backoffMs(failures, 25, 1000);
-        // A try that has almost no time would replace the real error with a timeout.
-        if (now + pauseMs + 100 >= deadline) {
-          if (error.status !== undefined) throw error;
-          throw new RequestError(
-            `${error.message} (retried for ${((now - start) / 1000).toFixed(1)} s). Is the node running? ` +
-              "Check TASKD_URL, or run `taskd-worker dev` in the project directory",
-          );
-        }
+        if (now + pauseMs + TRY_MS_MIN >= deadline) throw finalError(error, previous, now - start);
+        previous = error;
         await sleep(pauseMs, undefined, { signal });
       }
     }
@@ -114,13 +115,29 @@ export class Connection {
       const detail = typeof body?.detail === "string" ? body.detail : fallback;
       error = new RequestError(`${endpoint.url} responded with ${status}: ${detail}`, status);
     } catch (cause) {
-      error = new RequestError(`cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`);
+      const message = `cannot reach taskd at ${endpoint.url}: ${messageOf(cause)}`;
+      error = cause instanceof NoResponse ? new NoResponse(message) : new RequestError(message);
     }
     if (isTransient(error) && !request.signal?.aborted && this.#current === index) {
       this.#current = (index + 1) % this.#endpoints.length;
     }
     throw error;
   }
+}
+
+/** Returns the error of a call that has run out of time. The deadline can cut the last try short, which must not hide the cause. */
+function finalError(last: RequestError, previous: RequestError | undefined, elapsedMs: number): RequestError {
+  const cause = last instanceof NoResponse && previous ? previous : last;
+  if (cause.status === undefined) {
+    return new RequestError(
+      `${cause.message} (retried for ${(elapsedMs / 1000).toFixed(1)} s). Is the node running? ` +
+        "Check TASKD_URL, or run `taskd-worker dev` in the project directory",
+    );
+  }
+  if (cause === last) return last;
+  // The last try may have taken effect, which a status below 500 would deny.
+  const status = cause.status >= 500 ? cause.status : undefined;
+  return new RequestError(`${cause.message} (a further try received no response)`, status);
 }
 
 function endpointOf(url: string, caFile: string | undefined): Endpoint {
@@ -178,7 +195,7 @@ function exchange(
       request.destroy();
     };
     const cancelTimer = startTimer(timeoutMs, () =>
-      fail(new Error(`no response within ${Math.round(timeoutMs)} ms`)),
+      fail(new NoResponse(`no response within ${Math.round(timeoutMs)} ms`)),
     );
     request.on("error", fail);
     request.on("response", (response) => {
