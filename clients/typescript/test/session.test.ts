@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { it, type TestContext } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 
 import type { Connection, Request } from "../dist/client/connection.js";
 import { RequestError } from "../dist/errors.js";
@@ -50,6 +51,7 @@ async function startSession(t: TestContext, ...tasks: string[]) {
   t.after(() => session.close());
 
   async function expectSync(...summary: Sync["summary"]): Promise<Sync> {
+    await nextTurn();
     const sync = await until("a request", () => syncs.shift());
     assert.deepEqual(sync.summary, summary);
     return sync;
@@ -58,8 +60,8 @@ async function startSession(t: TestContext, ...tasks: string[]) {
     session.end(`${task}.1`, { attempt: attemptOf(task), outcome: "succeeded", result });
   }
   (await expectSync([], [], false)).respond({ starts: tasks });
-  await expectSync(tasks, [], true);
-  return { session, expectSync, end };
+  const waiting = await expectSync(tasks, [], true);
+  return { session, expectSync, end, waiting, syncs };
 }
 
 it("waits for work with its last ends", async (t) => {
@@ -78,6 +80,34 @@ it("does not wait with ends while an attempt is running, or if they are large", 
   await expectSync(["b"], [], true);
   end("b", "1".repeat(20_000));
   await expectSync([], ["b"], false);
+});
+
+it("postpones a request without ends only while all slots are occupied", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const { waiting, syncs } = await startSession(t);
+  async function elapse(ms: number): Promise<Sync["summary"][]> {
+    await nextTurn();
+    t.mock.timers.tick(ms);
+    return syncs.map(({ summary }) => summary);
+  }
+  const tasks = [..."bcdefgh"];
+  waiting.respond({ starts: tasks });
+  assert.deepEqual(await elapse(5), [[tasks, [], true]]);
+  syncs.shift()?.respond({ starts: ["i"] });
+  assert.deepEqual(await elapse(5), []);
+  assert.deepEqual(await elapse(50), [[[...tasks, "i"], [], true]]);
+});
+
+it("reports a large batch in halves, which then alternate", async (t) => {
+  const half = (name: string): string[] => Array.from({ length: 128 }, (_, index) => `${name}${index}`);
+  const [a, b, c, d] = [half("a"), half("b"), half("c"), half("d")];
+  const { expectSync, end } = await startSession(t, ...a, ...b);
+  for (const task of [...a, ...b]) end(task);
+  (await expectSync(b, a, false)).respond({ starts: c, acknowledged: a });
+  const sync = await expectSync(c, b, false);
+  for (const task of c) end(task);
+  sync.respond({ starts: d, acknowledged: b });
+  await expectSync(d, c, false);
 });
 
 it("repeats the ends of a waiting request until they are acknowledged", async (t) => {

@@ -17,6 +17,7 @@ import { Addons } from "./addons.js";
 import { mayOverlap } from "./attempt.js";
 import { captureOutput } from "./capture.js";
 import { LoadError, loadApp } from "./load.js";
+import { renewed } from "./maps.js";
 import { type Command, type Event, FD, formatEvent, HEARTBEAT_MS, PROBE, readMessages } from "./messages.js";
 import { collectPromises, promisesOf, releasePromises, trackCombinators, trackPromises } from "./promises.js";
 import { disableUnusedHook, OWN_RESOURCE, releaseRequests, requestsOf, trackRequests } from "./requests.js";
@@ -48,7 +49,7 @@ const memoryBytesMax = Number(memoryLimit);
 let checksMemory = false;
 let lingers = false;
 
-const attempts = new Map<string, Attempt>();
+let attempts = new Map<string, Attempt>();
 /** Keeps the controller of a settled handler alive for as long as its signal. */
 const controllers = new WeakMap<AbortSignal, AbortController>();
 
@@ -320,6 +321,7 @@ try {
     if (checksMemory) checkMemory();
     activity.running = 0;
     disableUnusedHook();
+    attempts = renewed(attempts);
   }, HEARTBEAT_MS).unref();
   watchdog.unref();
   followContext(runtime);

@@ -1,13 +1,17 @@
 // The attempts of a session, and what the leader has yet to learn about them. No I/O.
 
 import { type AttemptId, attemptKey, type End, type Report } from "../protocol.js";
+import { renewed } from "./maps.js";
 
 /** The protocol's limit on the reports, and on the ends, in one request. */
 const ENTRIES_MAX = 256;
+/** Up to this many ends always share a request, because a second one would cost more than it can save. */
+const UNSPLIT_ENDS_MAX = 128;
 /** The protocol's limit on results, applied to whole serialized ends so that the request also stays below its own limit. */
 const ENDS_BYTES_MAX = 2 * 1024 * 1024;
 /** If a proxy rejects a single end that is larger than this, the end can never be delivered and is replaced. */
 const REPLACEABLE_END_BYTES = 1024;
+const STATEMENTS_PER_RENEWAL = 64;
 const REJECTED_RESULT =
   "a proxy rejected the result with status 413: raise its limit for request bodies to 8 MiB";
 
@@ -27,12 +31,13 @@ export interface Statement {
 
 export class Ledger {
   /** An entry is replaced on every change, so that its identity shows whether the leader has the latest report. */
-  readonly #running = new Map<string, Running>();
+  #running = new Map<string, Running>();
   readonly #unreported = new Set<string>();
-  readonly #ends = new Map<string, { attempt: AttemptId; json: string; size: number }>();
+  #ends = new Map<string, { attempt: AttemptId; json: string; size: number }>();
   /** The number of times in a row that a request has proved too large. Each divides the limits by 4. */
   #shrinks = 0;
   #withholdsEnds = false;
+  #statements = 0;
 
   get running(): number {
     return this.#running.size;
@@ -40,6 +45,15 @@ export class Ledger {
 
   get unacknowledged(): number {
     return this.#ends.size;
+  }
+
+  /**
+   * The number of ends that fill a request. It is half of the attempts, so that the handlers run one half while the leader replaces
+   * the other. With a single batch, they would take turns.
+   */
+  get endsMax(): number {
+    const half = Math.ceil((this.#running.size + this.#ends.size) / 2);
+    return Math.min(Math.max(half, UNSPLIT_ENDS_MAX), ENTRIES_MAX);
   }
 
   has(key: string): boolean {
@@ -93,6 +107,10 @@ export class Ledger {
   }
 
   statement(): Statement {
+    if (++this.#statements % STATEMENTS_PER_RENEWAL === 0) {
+      this.#running = renewed(this.#running);
+      this.#ends = renewed(this.#ends);
+    }
     const withholdsEnds = this.#withholdsEnds;
     this.#withholdsEnds = false;
     const statement: Statement = {
@@ -105,10 +123,11 @@ export class Ledger {
     for (const key of this.#unreported) {
       if (statement.reports.push([key, this.#running.get(key) as Running]) >= ENTRIES_MAX / divisor) break;
     }
+    const { endsMax } = this;
     let bytes = 0;
     for (const [key, { attempt, json, size }] of this.#ends) {
       const count = statement.ends.length;
-      const fits = count === 0 || (count < ENTRIES_MAX && bytes + size <= ENDS_BYTES_MAX / divisor);
+      const fits = count === 0 || (count < endsMax && bytes + size <= ENDS_BYTES_MAX / divisor);
       bytes += size;
       if (fits && !withholdsEnds) {
         statement.ends.push([key, json]);

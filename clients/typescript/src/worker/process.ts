@@ -19,6 +19,7 @@ import { startTimer } from "../time.js";
 import { type Snapshot, ticketOf } from "./activity.js";
 import { type Attempt, endOf, isTimeout, mayOverlap, outcomeOf, survivesKill } from "./attempt.js";
 import { log } from "./log.js";
+import { renewed } from "./maps.js";
 import {
   type Command,
   type Event,
@@ -84,7 +85,7 @@ export class HandlerProcess {
   readonly #listener: ProcessListener;
   readonly #killGraceMs: number;
   readonly #shutdownTimeoutMs: number;
-  readonly #attempts = new Map<string, Attempt>();
+  #attempts = new Map<string, Attempt>();
   #state: "starting" | "ready" | "ending" = "starting";
   /** A time on the lease clock. Older subprocesses, such as the compiler of tsx, were not started by an attempt. */
   #readyAt = 0;
@@ -368,7 +369,10 @@ export class HandlerProcess {
     // A series of synchronous handlers delays the heartbeat, but makes progress.
     if (event.type === "heartbeat" || event.type === "started" || event.type === "end")
       this.#missedHeartbeats = 0;
-    if (event.type === "heartbeat") return;
+    if (event.type === "heartbeat") {
+      this.#attempts = renewed(this.#attempts);
+      return;
+    }
     if (event.type === "blocked") {
       for (const [key, attempt] of this.#attempts) {
         // The first response counts.

@@ -16,6 +16,8 @@ import { leaseClockMs } from "./system.js";
 const WAIT_MS_MAX = 2000;
 /** Quick handlers end within this time, so their ends share a request and need not interrupt a waiting one. */
 const LINGER_MS = 2;
+/** Without a free slot, a request cannot fetch work, so it can wait longer for the first end. */
+const BUSY_LINGER_MS = 20;
 /** Fewer ends than this wait for those of the attempts that have just started, because a request costs as much as dozens of ends. */
 const BATCH_ENDS = 64;
 /** A request waits for work only if its ends are at most this large, because an interruption repeats them. */
@@ -85,8 +87,9 @@ export class Session implements PoolListener {
 
   end(key: string, end: End): void {
     this.#ledger.end(key, end);
+    const { running, unacknowledged, endsMax } = this.#ledger;
     // While other attempts are running, their ends may follow shortly.
-    if (this.#ledger.running === 0) this.#interrupt();
+    if (running === 0 || unacknowledged >= endsMax) this.#interrupt();
     else if (this.#isInterruptible) this.#endTimer ??= setTimeout(() => void this.#sync(), LINGER_MS);
   }
 
@@ -195,11 +198,12 @@ export class Session implements PoolListener {
 
     const isComplete = this.#apply(response, statement, sentAt);
     const endsDue = response.starts.length > 0 ? BATCH_ENDS : 1;
+    const lingerMs = this.#ledger.running < this.#slots() ? LINGER_MS : BUSY_LINGER_MS;
     const isEarly = waits && ends.length === 0 && leaseClockMs() - sentAt < waitMs / 10;
     if (leaving && this.unfinished === 0) this.close();
     else if (!isComplete) this.#syncAfter("pausing", PAUSE_MS);
     else if (this.#ledger.unacknowledged >= endsDue || leaving !== this.#isLeaving) void this.#sync(false);
-    else if (response.starts.length > 0) this.#syncAfter("lingering", LINGER_MS);
+    else if (response.starts.length > 0) this.#syncAfter("lingering", lingerMs);
     // If the leader keeps returning early with nothing to do, immediate repetitions would be a busy loop.
     else if (isEarly) this.#syncAfter("lingering", EARLY_PAUSE_MS);
     else void this.#sync();
