@@ -176,8 +176,10 @@ impl Engine {
         let Some(space) = self.space().filter(|_| is_counted) else { return true };
         let pinned = |account: Balance| account.pinned_bytes + self.unwritten_result_bytes;
         let of_runs = self.account_of_needed_run(task).map_or(0, |it| self.db.balance(it).pinned_bytes);
-        // Submissions may have taken the space since the attempt started. Workflows stop growing before their steps start.
-        let is_expected = (task.expects_result_of(bytes) && space.used <= space.budget.saturating_mul(2)
+        // Submissions may have taken the space since the attempt started. Workflows have limits of their own, and their growth
+        // must not cost other tasks their results.
+        let used = space.used.saturating_sub(self.db.required_workflow_bytes());
+        let is_expected = (task.expects_result_of(bytes) && used <= space.budget.saturating_mul(2)
             || task.is_in_workflow())
             && self.measured.is_some_and(|(log, _)| log.limit.is_none());
         is_expected || !space.plus(bytes as u64).is_beyond(3)

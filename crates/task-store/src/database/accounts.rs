@@ -52,6 +52,8 @@ pub(super) struct Accounts {
     total: Balance,
     /// Size of the unfinished and pinned tasks.
     required_bytes: u64,
+    /// The part of `required_bytes` that belongs to workflows.
+    workflow_bytes: u64,
     /// The pinned tasks of each account that has any, by size.
     pinned: BTreeMap<Account, BTreeSet<(u32, TaskId)>>,
     /// The expected size of a result, by account and by the name of the step.
@@ -82,6 +84,9 @@ impl Accounts {
         }
         let required = |it: Charge| if it.usage == Use::Retained { 0 } else { u64::from(it.bytes) };
         self.required_bytes = self.required_bytes.saturating_sub(required(old)) + required(new);
+        if task.is_in_workflow() || task.spec.rules().workflow {
+            self.workflow_bytes = self.workflow_bytes.saturating_sub(required(old)) + required(new);
+        }
         match old.usage {
             Use::Retrying(_) => _ = self.untrimmed.remove(&task.id),
             Use::Pinned(bytes) => {
@@ -135,6 +140,11 @@ impl Database {
     /// Returns the size of the unfinished tasks, of the results that they need, and of idempotency keys, in bytes.
     pub fn required_bytes(&self) -> u64 {
         self.accounts.required_bytes + self.kept_bytes
+    }
+
+    /// Returns the part of [`required_bytes`](Self::required_bytes) that workflows and their steps occupy.
+    pub fn required_workflow_bytes(&self) -> u64 {
+        self.accounts.workflow_bytes
     }
 
     /// Returns an unfinished task or run that needs the result of `task`.

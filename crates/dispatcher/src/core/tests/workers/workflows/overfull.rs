@@ -146,6 +146,23 @@ fn a_stuck_account_delays_no_small_account_and_lets_a_large_one_reuse_its_space(
 }
 
 #[test]
+fn other_tasks_retain_their_results_while_workflows_occupy_more_than_twice_the_budget() {
+    let mut shop = Shop::new();
+    // More than the results that are stored at any fill level.
+    let count = proto::worker::INPUTS_BYTES_MAX / LARGE_BYTES + 2;
+    (0..count).for_each(|_| _ = add_waiting(&mut shop, 0, LARGE_BYTES));
+    let producers = [shop.submit(task(&[])), shop.submit(task(&[]))];
+    shop.submit(task(&producers));
+    shop.budget = Some(BUDGET);
+    for _ in producers {
+        shop.succeed("plain", &"1".repeat(50_000));
+    }
+    shop.pass(3_000);
+    let results = shop.start("plain").inputs.iter().map(|input| input.result.as_ref().map(String::len));
+    assert_eq!(Vec::from_iter(results), [Some(50_000); 2]);
+}
+
+#[test]
 fn many_idle_accounts_neither_delay_a_small_account_nor_prolong_the_pause_of_a_large_one() {
     const IDLE: usize = 130;
     let mut shop = Shop::new();
