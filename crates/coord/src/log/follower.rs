@@ -21,8 +21,8 @@ use crate::{Layout, Link};
 /// Number of segments after which reading yields to other tasks.
 const YIELD_EVERY: u64 = 16;
 
-/// Upper bound on segments that are read at the same time.
-const READ_AT_A_TIME: usize = 64;
+/// Upper bound on segments that are read at the same time. On a slow link, more could exceed the deadline of the last read.
+pub(super) const READ_AT_A_TIME: usize = 16;
 
 /// Copy of the log in memory, which can be kept up to date while another node writes the log.
 #[derive(Debug)]

@@ -17,7 +17,8 @@ const TABLE_BITS: u32 = 8;
 /// choose one of many small hash tables. That keeps every growth short, and keys with a common beginning are found without the
 /// others.
 pub struct KeyMap<V> {
-    tables: Vec<HashMap<u128, V, SeedableRandomState>>,
+    /// The keys are pairs, because the alignment of `u128` would pad many entries.
+    tables: Vec<HashMap<(u64, u64), V, SeedableRandomState>>,
     len: usize,
 }
 
@@ -35,6 +36,10 @@ const fn table(key: u128) -> usize {
     (key >> (u128::BITS - TABLE_BITS)) as usize
 }
 
+const fn halves(key: u128) -> (u64, u64) {
+    ((key >> 64) as u64, key as u64)
+}
+
 impl<V> KeyMap<V> {
     /// Number of keys.
     pub const fn len(&self) -> usize {
@@ -48,24 +53,24 @@ impl<V> KeyMap<V> {
 
     /// Returns the value of a key.
     pub fn get(&self, key: u128) -> Option<&V> {
-        self.tables[table(key)].get(&key)
+        self.tables[table(key)].get(&halves(key))
     }
 
     /// Returns the value of a key, to be changed.
     pub fn get_mut(&mut self, key: u128) -> Option<&mut V> {
-        self.tables[table(key)].get_mut(&key)
+        self.tables[table(key)].get_mut(&halves(key))
     }
 
     /// Sets the value of a key, and returns the one that it had before.
     pub fn insert(&mut self, key: u128, value: V) -> Option<V> {
-        let before = self.tables[table(key)].insert(key, value);
+        let before = self.tables[table(key)].insert(halves(key), value);
         self.len += usize::from(before.is_none());
         before
     }
 
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: u128) -> Option<V> {
-        let removed = self.tables[table(key)].remove(&key);
+        let removed = self.tables[table(key)].remove(&halves(key));
         self.len -= usize::from(removed.is_some());
         removed
     }
@@ -86,7 +91,8 @@ impl<V> KeyMap<V> {
         let (first, last) = (*keys.start(), *keys.end());
         let tables = self.tables.get(table(first)..=table(last)).unwrap_or_default();
         tables.iter().flat_map(move |table| {
-            let entries = table.iter().map(|(key, value)| (*key, value));
+            let entries =
+                table.iter().map(|(&(high, low), value)| (u128::from(high) << 64 | u128::from(low), value));
             let mut entries: Vec<_> = entries.filter(|(key, _)| (first..=last).contains(key)).collect();
             entries.sort_unstable_by_key(|(key, _)| *key);
             entries

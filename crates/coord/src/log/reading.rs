@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::stream::{self, StreamExt};
 
 use super::body::{self, BodyRef};
 use super::codec;
+use super::follower::READ_AT_A_TIME;
 use super::names::{self, Names};
 use crate::{CallError, Layout, Link};
 
@@ -122,12 +124,15 @@ pub async fn read(link: &Link, layout: &Layout) -> Result<Stored, ReadLogError> 
             link.children(&dir).await?.iter().filter_map(|name| Names::sequence(name)).collect();
         sequences.sort_unstable();
         known.retain(|sequence, _| sequences.binary_search(sequence).is_ok());
-        for sequence in sequences {
-            if known.contains_key(&sequence) {
-                continue;
-            }
+        sequences.retain(|sequence| !known.contains_key(sequence));
+        let get = |sequence| {
+            let path = names::segment(&dir, sequence);
+            async move { (sequence, link.get(&path).await) }
+        };
+        let mut reads = stream::iter(sequences).map(get).buffered(READ_AT_A_TIME);
+        while let Some((sequence, node)) = reads.next().await {
             // The cleaner deletes the oldest segments first, so the next one to read is also the next one to go.
-            let Some(node) = link.get(&format!("{dir}/log-{sequence:010}")).await? else { continue 'again };
+            let Some(node) = node? else { continue 'again };
             let segment = RawSegment { sequence, bytes: node.data.into(), written_ms: node.stat.mtime_ms };
             known.insert(sequence, segment);
         }

@@ -12,9 +12,9 @@ const SEGMENTS_FLOOR: u64 = 1024;
 /// over all live records, so this is also about the amount that each small commit has to rewrite.
 const SPARSE_LIVE_BYTES: u64 = 2 * 1024;
 
-/// Upper bound on the segments that [`SPARSE_LIVE_BYTES`] allows. A new leader reads each one, and their names have to fit into
-/// the 1 MB responses that ZooKeeper's own tools accept.
-const SPARSE_SEGMENTS_MAX: u64 = 24 * 1024;
+/// Upper bound on the segments that [`SPARSE_LIVE_BYTES`] allows. A new leader reads each one, so this is no more than a full
+/// log of the default size can have in any release.
+const SPARSE_SEGMENTS_MAX: u64 = 16 * 1024;
 
 /// Live bytes for which the log may have one more segment in any case.
 const SEGMENT_LIVE_BYTES: u64 = 16 * 1024;
@@ -89,7 +89,11 @@ impl<T> Core<T> {
     pub(super) fn move_early(&mut self, encoder: &mut Encoder, payload_max: usize, unconfirmed: u64) {
         let appended = encoder.payload_bytes();
         if (1..=EARLY_APPENDS_BYTES_MAX).contains(&appended) && !self.is_crowded() {
-            let segments = self.index.segments().saturating_sub(self.segments_max() / 3 * 2);
+            // The pass over the live records should finish before the limit is reached.
+            let max = self.segments_max();
+            let lead =
+                (self.index.live_bytes() / EARLY_MOVED_BYTES_MAX as u64 * 9 / 8).clamp(max / 3, max / 2);
+            let segments = self.index.segments().saturating_sub(max - lead);
             let before = unconfirmed.min(self.index.oldest() + segments);
             self.index.move_early(encoder, payload_max.min(appended + EARLY_MOVED_BYTES_MAX), before);
         }
