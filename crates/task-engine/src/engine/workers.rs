@@ -86,16 +86,22 @@ impl Engine {
         }
     }
 
-    /// Returns true if a short delay of the request does not reduce throughput: it reports ends that no worker task or workflow depends on,
-    /// and the worker's attempts and the queued tasks of its kinds together need at most half of its slots.
+    /// Returns true if a short delay of the request does not reduce throughput: no task may be waiting for its ends, and the
+    /// worker's attempts and the queued tasks of its kinds together need at most half of its slots.
     pub fn can_postpone(&self, request: &SyncRequest) -> bool {
         let SyncRequest { kinds, slots, holding, ends, .. } = request;
         let queued = || kinds.iter().map(|kind| self.db.backlog_of(kind).queued).sum::<u64>();
         !ends.is_empty()
             && (holding.len() + ends.len()) as u64 + queued() <= u64::from(slots / 2)
-            && !ends.iter().map(|end| end.attempt.task).any(|id| {
-                self.db.is_input(id) || self.db.get(id).is_some_and(task_store::Task::is_in_workflow)
-            })
+            && !ends.iter().any(|end| self.may_unblock(end.attempt))
+    }
+
+    /// Returns true if the end of an attempt may let a dependent start, or a task that waits for a lock or a quota.
+    fn may_unblock(&self, attempt: AttemptId) -> bool {
+        let Some(task) = self.db.get(attempt.task) else { return false };
+        let has_locks = self.attempts.get(attempt).is_some_and(|open| !open.keys.is_empty());
+        let is_limited = has_locks || self.kind_exhausted(&task.spec.kind).is_some();
+        self.db.is_input(attempt.task) || task.is_in_workflow() || is_limited && self.queue.len() > 0
     }
 
     /// Handles a worker's request, and leaves it open. The caller responds once [`due_syncs`](Self::due_syncs) returns the worker.

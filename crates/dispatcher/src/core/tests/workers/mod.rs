@@ -82,6 +82,19 @@ fn a_request_cannot_be_postponed_with_a_backlog_or_a_dependent() {
 }
 
 #[test]
+fn a_request_cannot_be_postponed_if_it_releases_a_contended_lock() {
+    let mut locked = task(&[]);
+    locked.rules.get_or_insert_default().limits.push(proto::task::Limit { key: "db".to_owned(), max: 1 });
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 64));
+    let id = leader.submit(locked.clone());
+    leader.sync(&mut worker);
+    worker.succeed(attempt_id(id, 1), "1");
+    assert!(leader.core.engine.can_postpone(&worker.request));
+    leader.submit(locked);
+    assert!(!leader.core.engine.can_postpone(&worker.request));
+}
+
+#[test]
 fn only_a_worker_with_an_open_request_is_assigned_attempts() {
     let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 1));
     leader.sync(&mut worker);
