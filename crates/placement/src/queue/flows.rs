@@ -14,6 +14,7 @@ use std::sync::Arc;
 use proto::TaskId;
 use proto::task::Limit;
 
+use super::need::TaskPlace;
 use super::rounds::{Rounds, Share};
 use super::{LaneId, Need, Place, Queue};
 
@@ -27,7 +28,7 @@ struct Flow {
     turn: Place,
     is_deferred: bool,
     /// The flow's tasks, by the positions that they would have without fairness.
-    tasks: BTreeMap<Place, TaskId>,
+    tasks: BTreeMap<TaskPlace, TaskId>,
 }
 
 /// All flows, with their indices.
@@ -36,7 +37,7 @@ pub(super) struct Flows {
     flows: BTreeMap<FlowId, Flow>,
     by_share: BTreeMap<Arc<Share>, BTreeMap<LaneId, FlowId>>,
     by_turn: BTreeMap<Place, FlowId>,
-    by_task: BTreeMap<Place, FlowId>,
+    by_task: BTreeMap<TaskPlace, FlowId>,
     rounds: Rounds,
 }
 
@@ -52,7 +53,7 @@ impl Flows {
     }
 
     fn of_task(&self, place: Place) -> Option<&Flow> {
-        self.flows.get(self.by_task.get(&place)?)
+        self.flows.get(self.by_task.get(&place.of_task()?)?)
     }
 
     fn at_turn(&mut self, turn: Place) -> Option<(FlowId, &mut Flow)> {
@@ -64,7 +65,7 @@ impl Flows {
 impl Queue {
     /// Adds a task that takes turns with other keys. `place` orders it within its key, and identifies it in later calls.
     pub fn insert_fair(&mut self, need: Need, place: Place, task: TaskId, share: Share, now_ms: u64) {
-        if !self.flows.by_task.contains_key(&place) {
+        if let Some(place) = place.of_task().filter(|place| !self.flows.by_task.contains_key(place)) {
             let lane = self.first_lane(need);
             self.join_flow(Arc::new(share), lane, place, task, |rounds, share| rounds.next(share, now_ms));
         }
@@ -81,7 +82,7 @@ impl Queue {
             let next = self.flows.rounds.next(&share, now_ms);
             self.move_turn(id, next);
         }
-        self.leave_flow(first)
+        self.leave_flow(first.into())
     }
 
     /// Moves the flow at `turn` to a later round if its key has already had its turn. Returns false if the task may start now.
@@ -115,7 +116,8 @@ impl Queue {
 
     /// Returns the number of tasks that are ahead of the task at `place` in its flow, but at most `limit`.
     pub fn ahead_in_flow(&self, place: Place, limit: usize) -> usize {
-        self.flows.of_task(place).map_or(0, |flow| flow.tasks.range(..place).take(limit).count())
+        let found = self.flows.of_task(place).zip(place.of_task());
+        found.map_or(0, |(flow, place)| flow.tasks.range(..place).take(limit).count())
     }
 
     /// Moves the first task of the flow at `turn` to another lane, without using up the turn. Returns the position that represents
@@ -126,11 +128,12 @@ impl Queue {
         // Joining first keeps the class and the key's round alive.
         self.join_flow(share, to, place, task, |rounds, _| rounds.beside(turn));
         self.extract_requirements(id, place);
-        Some(self.flows.turn_of(place))
+        Some(self.flows.turn_of(place.into()))
     }
 
     /// Removes the task at `place` from its flow, which keeps its turn. Returns `None` if the task is in no flow.
     pub(super) fn leave_flow(&mut self, place: Place) -> Option<TaskId> {
+        let place = place.of_task()?;
         let id = self.flows.by_task.remove(&place)?;
         self.extract_requirements(id, place)
     }
@@ -140,7 +143,7 @@ impl Queue {
         &mut self,
         share: Arc<Share>,
         lane: LaneId,
-        place: Place,
+        place: TaskPlace,
         task: TaskId,
         new_turn: impl FnOnce(&mut Rounds, &Share) -> Place,
     ) {
@@ -158,7 +161,7 @@ impl Queue {
         self.join(lane, turn, task);
     }
 
-    fn extract_requirements(&mut self, id: FlowId, place: Place) -> Option<TaskId> {
+    fn extract_requirements(&mut self, id: FlowId, place: TaskPlace) -> Option<TaskId> {
         let flow = self.flows.flows.get_mut(&id)?;
         let task = flow.tasks.remove(&place)?;
         if !flow.tasks.is_empty() {

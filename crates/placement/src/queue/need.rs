@@ -93,6 +93,24 @@ impl Place {
     pub(super) const fn round(self) -> u64 {
         self.round
     }
+
+    /// Returns `None` for a turn.
+    pub(super) fn of_task(self) -> Option<TaskPlace> {
+        (self.round == 0).then_some(TaskPlace { rank: self.rank, order: self.order })
+    }
+}
+
+/// The [`Place`] of a single task, in less memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TaskPlace {
+    rank: i64,
+    order: u64,
+}
+
+impl From<TaskPlace> for Place {
+    fn from(TaskPlace { rank, order }: TaskPlace) -> Self {
+        Self { rank, round: 0, order }
+    }
 }
 
 #[cfg(test)]
