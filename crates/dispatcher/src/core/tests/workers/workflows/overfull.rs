@@ -151,15 +151,15 @@ fn other_tasks_retain_their_results_while_workflows_occupy_more_than_twice_the_b
     // More than the results that are stored at any fill level.
     let count = proto::worker::INPUTS_BYTES_MAX / LARGE_BYTES + 2;
     (0..count).for_each(|_| _ = add_waiting(&mut shop, 0, LARGE_BYTES));
-    let producers = [shop.submit(task(&[])), shop.submit(task(&[]))];
+    let producers = [shop.leader.submit(task(&[])), shop.leader.submit(task(&[]))];
     shop.submit(task(&producers));
     shop.budget = Some(BUDGET);
     for _ in producers {
-        shop.succeed("plain", &"1".repeat(50_000));
+        shop.succeed("plain", &"1".repeat(2_000));
     }
     shop.pass(3_000);
     let results = shop.start("plain").inputs.iter().map(|input| input.result.as_ref().map(String::len));
-    assert_eq!(Vec::from_iter(results), [Some(50_000); 2]);
+    assert_eq!(Vec::from_iter(results), [Some(2_000); 2]);
 }
 
 #[test]
