@@ -52,10 +52,11 @@ impl<T> Batch<T> {
         }
     }
 
-    /// Returns true if another submission is likely to follow soon, and there is room for a request.
-    pub(super) fn is_open(&self, now: Instant) -> bool {
+    /// Returns true if another submission is likely to follow soon, and there is room for a request. `has_work` is true if
+    /// tasks are queued for the worker. Only a quick stream makes them wait.
+    pub(super) fn is_open(&self, now: Instant, has_work: bool) -> bool {
         self.requests.len() < REQUESTS_MAX
-            && self.interval <= INTERVAL_MAX
+            && self.interval <= if has_work { QUICK_INTERVAL_MAX } else { INTERVAL_MAX }
             && self.submitted_at.is_some_and(|at| now < at + WINDOW)
     }
 
@@ -100,8 +101,8 @@ mod tests {
                 now += Duration::from_secs_f64(-(1.0 - rng.random::<f64>()).ln() / per_second);
                 batch.push(now, ());
                 batch.submitted(now);
-                opened += u32::from(batch.is_open(now));
-                waited += u32::from(!batch.is_due(now));
+                opened += u32::from(batch.is_open(now, false));
+                waited += u32::from(!batch.is_due(now) || batch.is_open(now, true));
                 batch.take();
             }
             assert!(opens.contains(&opened) && waits.contains(&waited), "{opened}, {waited} at {per_second}");

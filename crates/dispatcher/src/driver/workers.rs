@@ -26,7 +26,8 @@ impl Driver {
     /// Handles a worker's request, or [postpones](super::batching) it.
     pub(crate) fn receive_sync(&mut self, now: Now, sync: Box<WorkerSync>, reply: SyncReply) {
         let at = Instant::now();
-        if self.postponed.is_open(at)
+        let has_work = sync.request.kinds.iter().any(|kind| self.core.db().backlog_of(kind).queued > 0);
+        if self.postponed.is_open(at, has_work)
             && self.watchers.is_empty()
             && self.core.engine.can_postpone(&sync.request)
         {
