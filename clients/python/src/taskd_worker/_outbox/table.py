@@ -257,7 +257,7 @@ class Table:
     def cancelling(self) -> list[Row]:
         """Returns cancelled rows that the cluster may have received."""
         return self._run(f"""
-            SELECT id, kind, task_id, {_ms_since("done_at")} AS age_ms FROM taskd_outbox
+            SELECT id, kind, task_id, COALESCE({_ms_since("done_at")}, 0) AS age_ms FROM taskd_outbox
             WHERE state = 'cancelling' ORDER BY {_TIME} LIMIT {CHUNK_ROWS}""")
 
     def mark_cancelled(self, tasks: Mapping[str, str | None]) -> None:
