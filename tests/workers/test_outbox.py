@@ -71,6 +71,44 @@ def tasks(node: Node, kind: str) -> list[Any]:
     return list(node.get(f"/v1/tasks?kind={kind}&limit=1000")["tasks"])
 
 
+def lose_confirmation(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
+    """Runs a relay that dies when the cluster has stored its first submission."""
+
+    def kill_relay(body: bytes) -> bool:
+        if b'"existing"' in body:
+            relay.signal(signal.SIGKILL)
+        return b'"existing"' in body
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
+    relay = ledger.start("relay", TASKD_URL=proxy.url)
+    relay.wait()
+    ledger.expire_lease()
+
+
+def older(stack: contextlib.ExitStack, node: Node) -> Proxy:
+    """Returns a proxy that makes the node appear to have retained IDs for an hour longer."""
+
+    def retain_an_hour(body: bytes) -> bytes:
+        response = json.loads(body)
+        if "retained_ms" in response:
+            response["retained_ms"] += 3_600_000
+        return json.dumps(response).encode()
+
+    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
+    proxy.rewrite = retain_an_hour
+    return proxy
+
+
+def release_3(stack: contextlib.ExitStack, directory: Path) -> Path:
+    if platform.machine() != "x86_64":
+        pytest.skip("the released binary is for x86_64")
+    binary = directory / "taskd"
+    binary.write_bytes(lzma.decompress((ROOT / "tests/released/3/taskd.lzma").read_bytes()))
+    binary.chmod(0o755)
+    stack.callback(binary.unlink)
+    return binary
+
+
 def relays(node: Node, ledger: Ledger) -> list[Any]:
     return [view for view in node.get("/v1/workers")["relays"] if view["outbox"].endswith(ledger.app)]
 
@@ -224,15 +262,8 @@ def test_window_priorities_and_lanes(ledger: Ledger, node: Node) -> None:
 
 
 def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
-    def kill_relay(body: bytes) -> bool:
-        if b'"existing"' in body:
-            relay.signal(signal.SIGKILL)
-        return b'"existing"' in body
-
-    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
     received, cancelled = ledger.add("received", on_lost="fail"), ledger.add("no")
-    relay = ledger.start("relay", TASKD_URL=proxy.url)
-    relay.wait()
+    lose_confirmation(stack, ledger, node)
     assert (ledger.states(), len(tasks(node, f"{ledger.app}.note"))) == ({"ready": 2}, 2)
     assert ledger.outbox("cancel", "--all") == "cancelled 2 rows\n"
     ledger.sql("UPDATE taskd_outbox SET state = 'ready', done_at = NULL WHERE id = %s", received)
@@ -249,10 +280,10 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
     ledger.call("cancel", lost)
     assert ledger.call("state", lost) == "cancelling"
     ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min'")
-    ledger.expire_lease()
-    relay = ledger.start("relay")
-    ledger.wait_for(sent=4, invalid=1, cancelled=1)
-    assert [failure(ledger, id).state for id in (cancelled, lost)] == ["cancelled", "cancelled"]
+    relay = ledger.start("relay", TASKD_URL=older(stack, node).url)
+    ledger.wait_for(sent=4, invalid=2)
+    assert failure(ledger, cancelled).state == "cancelled"
+    assert "the outcome of the cancellation is unknown" in failure(ledger, lost).message
     assert "not confirmed" in failure(ledger, at_most_once).message
     assert f"task {repeatable} may run twice" in relay.output() and f"task {received}" not in relay.output()
     assert f"task {unique}" not in relay.output() and "repeating 4 unconfirmed" in relay.output()
@@ -267,25 +298,17 @@ def test_unconfirmed_submissions(stack: contextlib.ExitStack, ledger: Ledger, no
 def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
     kind = f"{ledger.app}.note"
 
-    def kill_relay(body: bytes) -> bool:
-        if b'"existing"' in body:
-            relay.signal(signal.SIGKILL)
-        return b'"existing"' in body
-
     def debounce(value: str, delay: str) -> str:
         task = {"kind": kind, "worker": True, "payload": json.dumps({"args": [value]})}
         return str(node.post("/v1/tasks", {**task, "unique": "u", "debounce": delay})["id"])
 
-    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
     first = debounce("first", "1h")
     row = ledger.add("row", unique="u", debounce="1h", on_lost="fail")
-    relay = ledger.start("relay", TASKD_URL=proxy.url)
-    relay.wait()
+    lose_confirmation(stack, ledger, node)
     assert ledger.states() == {"ready": 1}
 
     # The repetition neither replaces newer arguments nor restarts the delay.
     assert debounce("newer", "1ms") == first
-    ledger.expire_lease()
     relay = ledger.start("relay")
     ledger.wait_for(sent=1)
     worker = ledger.start("run")
@@ -301,12 +324,6 @@ def test_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, no
 
 def test_cancelling_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger: Ledger, node: Node) -> None:
     kind = f"{ledger.app}.note"
-
-    def kill_relay(body: bytes) -> bool:
-        if b'"existing"' in body:
-            relay.signal(signal.SIGKILL)
-        return b'"existing"' in body
-
     options: list[dict[str, Any]] = [{"unique": "u"}, {"key": ledger.app}, {"unique": "other"}]
     shared = [ledger.add("shared", **each) for each in options]
     relay = ledger.start("relay")
@@ -315,17 +332,14 @@ def test_cancelling_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger:
     relay.wait()
     ledger.expire_lease()
 
-    proxy = stack.enter_context(contextlib.closing(Proxy(node.port, kill_relay)))
     merged = [ledger.add("merged", **each) for each in options[:2]]
-    relay = ledger.start("relay", TASKD_URL=proxy.url)
-    relay.wait()
+    lose_confirmation(stack, ledger, node)
     # A row that never arrived neither cancels the task with its key nor creates one.
     lost = [ledger.add("lost", **each) for each in (options[2], {})]
     ledger.sql("UPDATE taskd_outbox SET attempted_at = now() WHERE id = ANY(%s)", lost)
     assert ledger.outbox("cancel", "--all") == "cancelled 4 rows\n"
     ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min'")
-    ledger.expire_lease()
-    ledger.start("relay")
+    ledger.start("relay", TASKD_URL=older(stack, node).url)
     ledger.wait_for(sent=5, cancelled=2)
     found = dict(ledger.sql("SELECT id, task_id FROM taskd_outbox"))
     assert [found[id] for id in merged + lost] == [*shared[:2], None, None]
@@ -333,35 +347,114 @@ def test_cancelling_unconfirmed_merged_rows(stack: contextlib.ExitStack, ledger:
     assert states == dict(zip(shared, ["cancelled", "cancelled", "queued"], strict=True))
 
 
-def test_unconfirmed_merged_row_without_retained_ids(
-    stack: contextlib.ExitStack, ledger: Ledger, node: Node
+@pytest.mark.parametrize("loss", ["level 3", "eviction"])
+def test_unconfirmed_merged_rows_without_aliases(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger, loss: str
 ) -> None:
+    if loss == "eviction":
+        node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.state_retention_count": 0})
+    else:
+        node = single_node(release_3(stack, tmp_path), tmp_path, SETTINGS)
+    stack.callback(node.close)
+    ledger.env["TASKD_URL"], kind = node.url, f"{ledger.app}.note"
+    options: list[dict[str, Any]] = [{"unique": "a"}, {"key": "b"}, {"unique": "c"}, {"unique": "d"}]
+    shared = [ledger.add("shared", **each) for each in options]
+    relay = ledger.start("relay")
+    ledger.wait_for(sent=4)
+    relay.signal(signal.SIGTERM)
+    assert relay.wait() == 0
+
+    cancelled = [ledger.add("merged", **each) for each in options[:2]]
+    once, repeatable = ledger.add("merged", unique="c", on_lost="fail"), ledger.add("merged", unique="d")
+    unmerged = ledger.add("own task", unique="e", on_lost="fail")
+    lose_confirmation(stack, ledger, node)
+    lost = ledger.add("lost")
+    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() WHERE id = %s", lost)
+    for id in (*cancelled, lost):
+        ledger.call("cancel", id)
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min' WHERE state = 'cancelling'")
+    # A repetition would no longer be merged.
+    for id in shared[2:]:
+        node.post(f"/v1/tasks/{id}/cancel", {})
+    probe = {"tasks": [{"id": once, "kind": kind, "worker": True, "after": {"f" * 32: "success"}}]}
+    poll("the loss of the alias", lambda: "error" in node.post("/v1/tasks", probe)["tasks"][0])
+
+    relay = ledger.start("relay")
+    ledger.wait_for(sent=6, invalid=3, cancelled=1)
+    for id in cancelled:
+        assert "the outcome of the cancellation is unknown" in failure(ledger, id).message
+    assert "the outcome is unknown" in failure(ledger, once).message
+    assert failure(ledger, lost).state == "cancelled"
+    assert f"task {repeatable} may run twice" in relay.output()
+
+    # Neither command of the operator causes a second run or a false result.
+    assert ledger.outbox("resend", "--invalid").startswith("3 rows")
+    ledger.sql("UPDATE taskd_outbox SET done_at = done_at - interval '1 min' WHERE state = 'cancelling'")
+    ledger.wait_for(sent=6, invalid=3, cancelled=1)
+    ledger.outbox("cancel", "--invalid")
+    assert [failure(ledger, id).state for id in (*cancelled, once)] == ["failed"] * 3
+    assert {task["id"] for task in tasks(node, kind)} == {*shared, repeatable, unmerged}
+
+
+def test_unconfirmed_merged_rows_of_another_owner(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger
+) -> None:
+    rules, tokens, kind = f'operator = ["user:{os.getuid()}"]\n', [], f"{ledger.app}.note"
+    for name in ("first", "second"):
+        token = json.loads(run([taskd, "token", "new", name, "-o", "json"]))
+        rules += f'[token.{name}]\nsha256 = "{token["sha256"]}"\nsubmit = ["{kind}"]\n'
+        tokens.append(token["token"])
+    (access := tmp_path / "access.toml").write_text(rules)
+    access.chmod(0o644)
+    settings = {**SETTINGS, "access.file": str(access), "node.socket": str(tmp_path / "s")}
+    node = stack.enter_context(contextlib.closing(single_node(taskd, tmp_path, settings)))
+    ledger.env |= {"TASKD_URL": node.url, "TASKD_BEARER": tokens[0]}
+    shared, cancelled, repeated = (ledger.add("one", unique="u") for _ in range(3))
+    lose_confirmation(stack, ledger, node)
+    ledger.sql("UPDATE taskd_outbox SET state = 'sent', task_id = id WHERE id = %s", shared)
+    ledger.sql("UPDATE taskd_outbox SET state = 'cancelling' WHERE id = %s", cancelled)
+    ledger.sql("UPDATE taskd_outbox SET done_at = now() - interval '1 min' WHERE state <> 'ready'")
+
+    relay = ledger.start("relay", TASKD_URL=older(stack, node).url, TASKD_BEARER=tokens[1])
+    ledger.wait_for(sent=1, invalid=2)
+    for id in (cancelled, repeated):
+        message = failure(ledger, id).message
+        assert "is unknown" in message and "another owner" in message
+    relay.signal(signal.SIGTERM)
+    assert relay.wait() == 0
+
+    # The cancelled row is not submitted again, and the first token completes its cancellation.
+    ledger.outbox("resend", "--invalid")
+    assert ledger.states() == {"sent": 1, "scheduled": 1, "cancelling": 1}
+    ledger.start("relay")
+    ledger.wait_for(sent=3)
+    assert ledger.sql("SELECT DISTINCT task_id FROM taskd_outbox") == [(shared,)]
+    assert ledger.call("state", shared) == "cancelled"
+
+
+def test_unconfirmed_rows_are_cancelled_in_a_full_queue(
+    stack: contextlib.ExitStack, tmp_path: Path, taskd: Path, ledger: Ledger
+) -> None:
+    node = single_node(taskd, tmp_path, {**SETTINGS, "tasks.queue_tasks_max": 8})
+    stack.callback(node.close)
+    results = node.post("/v1/tasks", {"tasks": [{"kind": f"{ledger.app}.note", "worker": True}] * 9})["tasks"]
+    assert results[-1]["error"]["kind"] == "full"
+    ledger.insert(100)
+    cancelling = "state = 'cancelling', attempted_at = now(), done_at = now() - interval '1 min'"
+    ledger.sql(f"UPDATE taskd_outbox SET {cancelling}")
     proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
-    # A cluster below feature level 4 omits this field.
-    proxy.rewrite = lambda body: body.replace(b'"retained_ms"', b'"ignored"')
-    row = ledger.add("unique", unique="u")
-    ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '1 s'")
-    relay = ledger.start("relay", TASKD_URL=proxy.url)
-    ledger.wait_for(sent=1)
-    assert f"task {row} may run twice" in relay.output()
+    proxy.body_bytes_max = 8000
+    ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.wait_for(cancelled=100)
 
 
 def test_unconfirmed_rows_within_the_retention_of_ids(
     stack: contextlib.ExitStack, ledger: Ledger, node: Node
 ) -> None:
-    def retain_an_hour(body: bytes) -> bytes:
-        """Stands for a cluster that is older than the rows."""
-        response = json.loads(body)
-        if "retained_ms" in response:
-            response["retained_ms"] += 3_600_000
-        return json.dumps(response).encode()
-
-    proxy = stack.enter_context(contextlib.closing(Proxy(node.port)))
-    proxy.rewrite = retain_an_hour
     recent, old = (ledger.add("once", on_lost="fail") for _ in range(2))
     ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '6 min' WHERE id = %s", recent)
     ledger.sql("UPDATE taskd_outbox SET attempted_at = now() - interval '2 h' WHERE id = %s", old)
-    ledger.start("relay", TASKD_URL=proxy.url)
+    ledger.start("relay", TASKD_URL=older(stack, node).url)
     ledger.wait_for(sent=1, invalid=1)
     assert [task["id"] for task in tasks(node, f"{ledger.app}.note")] == [recent]
 
@@ -582,13 +675,8 @@ def test_django(
 
 
 def test_cluster_of_release_3(stack: contextlib.ExitStack, tmp_path: Path, ledger: Ledger) -> None:
-    if platform.machine() != "x86_64":
-        pytest.skip("the released binary is for x86_64")
-    binary = tmp_path / "taskd"
-    binary.write_bytes(lzma.decompress((ROOT / "tests/released/3/taskd.lzma").read_bytes()))
-    binary.chmod(0o755)
-    node = stack.enter_context(contextlib.closing(single_node(binary, tmp_path, SETTINGS)))
-    stack.callback(binary.unlink)
+    node = single_node(release_3(stack, tmp_path), tmp_path, SETTINGS)
+    stack.callback(node.close)
     ledger.env |= {"TASKD_URL": node.url, "SUITE_WINDOW": "10"}
     workflow = ledger.add(task="approval")
     ledger.insert(30)

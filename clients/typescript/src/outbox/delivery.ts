@@ -7,7 +7,7 @@ import { Waiter } from "../client/waiter.js";
 import { messageOf, RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import type { Level } from "../worker/log.js";
-import type { Claimed, Table } from "./table.js";
+import { type Cancelling, type Claimed, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
 
 /** Half of the limit for the payloads of one request. Every valid document is smaller. */
 export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
@@ -21,10 +21,10 @@ const DOUBT_MS = 5 * 60_000;
 /** Covers the time from a claim to its submission, and the drift between the database and the leader. */
 const MARGIN_MS = 60_000;
 
-const IN_DOUBT =
-  "an earlier submission was not confirmed, and the cluster may have purged its task since then";
-const MERGED =
-  "an earlier submission was not confirmed, and may have been merged into a task that has started";
+const UNCONFIRMED = "an earlier submission was not confirmed";
+const PURGED = `${UNCONFIRMED}, and the cluster may have purged its task since then`;
+const MERGED = `${UNCONFIRMED}, and may have been merged into another task`;
+const FOREIGN = `${UNCONFIRMED}, and came from a relay whose token has another owner`;
 
 export type Log = (level: Level, message: string) => void;
 
@@ -46,6 +46,8 @@ interface Hooks {
 interface Task {
   row: Claimed;
   body: string;
+  /** Set if the body is only a probe: the reason why the row might otherwise run twice. */
+  doubt?: string;
 }
 
 interface Result {
@@ -53,8 +55,21 @@ interface Result {
   error?: { kind: string; message: string; code?: string | undefined };
 }
 
-function isInvalid(error: NonNullable<Result["error"]>): boolean {
-  return ["invalid", "conflict"].includes(error.kind) && error.code !== "forbidden";
+function isFinal({ kind, code }: NonNullable<Result["error"]>, isProbe: boolean): boolean {
+  // The cluster looks up the ID before it checks the limits.
+  return (kind === "invalid" || kind === "conflict" || (kind === "full" && isProbe)) && code !== "forbidden";
+}
+
+/** Returns a submission that resolves a known ID or alias. Otherwise, its dependency makes it invalid. */
+function probe(id: string, kind: string): string {
+  return JSON.stringify({ id, kind, worker: true, after: { [randomBytes(16).toString("hex")]: "success" } });
+}
+
+/** Returns the error of a row whose submission was rejected with `message`. */
+function reasonOf({ row, doubt }: Task, message: string): string {
+  if (doubt) return `${UNKNOWN}: ${doubt}; on_lost forbids a second run`;
+  if (row.doubt_ms === 0) return message;
+  return `${UNKNOWN}: ${UNCONFIRMED}, and its repetition was rejected: ${message}`;
 }
 
 export class Delivery {
@@ -106,29 +121,62 @@ export class Delivery {
   }
 
   /**
-   * Records the tasks that unconfirmed rows were merged into. Returns the IDs that the cluster lacks. Rejects with `RequestError`.
+   * Records the tasks that unconfirmed rows were merged into. Rejects with `RequestError`.
    *
-   * Only a submission resolves the ID of a merged row. A dependency that does not exist ensures that it is otherwise rejected.
+   * Returns the IDs for which the cluster names no task, each with the reason if it may have one.
    */
-  async recover(kind: string, ids: string[]): Promise<string[]> {
+  async recover(kind: string, ids: string[]): Promise<Map<string, string | null>> {
     await this.#hooks?.check();
-    const after = { [randomBytes(16).toString("hex")]: "success" };
     let results: Result[];
     try {
-      results = await this.#post(ids.map((id) => JSON.stringify({ id, kind, worker: true, after })));
+      results = await this.#post(ids.map((id) => probe(id, kind)));
     } catch (error) {
-      if (![400, 409].includes((error as RequestError).status ?? 0)) throw error;
-      return ids;
+      const { status = 0, message } = error as RequestError;
+      if (![400, 409, 413].includes(status)) throw error;
+      const half = ids.length >> 1;
+      if (half === 0)
+        return new Map(ids.map((id) => [id, `${UNCONFIRMED}, and its lookup was rejected: ${message}`]));
+      const first = await this.recover(kind, ids.slice(0, half));
+      return new Map([...first, ...(await this.recover(kind, ids.slice(half)))]);
     }
     const sent: Record<string, string> = {};
-    const missing: string[] = [];
+    const missing = new Map<string, string | null>();
     for (const [index, row] of ids.entries()) {
       const { id, error } = results[index] as Result;
       if (!error) sent[row] = id as string;
-      else if (isInvalid(error)) missing.push(row);
+      else if (isFinal(error, true)) missing.set(row, error.kind === "conflict" ? FOREIGN : null);
     }
     await this.#table.markSent(sent);
     return missing;
+  }
+
+  /**
+   * Completes the cancellation of rows that `recover` has just returned with `reasons`. A row becomes `cancelled` only if the cluster
+   * would have retained its ID.
+   */
+  async settle(rows: Cancelling[], reasons: Map<string, string | null>): Promise<void> {
+    const doubts = await this.#doubts(rows, ["unique", "idempotency_key"]);
+    for (const { id } of rows) {
+      const reason = reasons.get(id);
+      if (reason) doubts.set(id, reason);
+    }
+    const absent = rows.filter(({ id }) => !doubts.has(id));
+    await this.#table.markCancelled(Object.fromEntries(absent.map(({ id }) => [id, null])));
+    const errors = Array.from(doubts, ([id, doubt]): [string, string] => [id, `${UNCANCELLED}: ${doubt}`]);
+    await this.#markInvalid(errors, true);
+  }
+
+  /**
+   * Returns the rows whose IDs the cluster may have purged, each with the reason. Call this after looking up their
+   * IDs, because the cluster keeps purging. `merging` are the fields with which a row's ID is known only as an alias.
+   */
+  async #doubts(rows: (Cancelling | Claimed)[], merging: string[]): Promise<Map<string, string>> {
+    const retainedMs = rows.length > 0 && this.#hooks ? await this.#hooks.retainedMs() : 0;
+    const exposed = rows.filter(({ doubt_ms }) => doubt_ms + MARGIN_MS >= retainedMs);
+    const ids = exposed.map(({ id }) => id);
+    const doubts = new Map((await this.#table.withFields(ids, merging)).map((id) => [id, MERGED]));
+    for (const { id, doubt_ms } of exposed) if (doubt_ms > DOUBT_MS) doubts.set(id, PURGED);
+    return doubts;
   }
 
   /** Submits tasks without retries, so a rejection proves that the request had no effect. */
@@ -151,21 +199,21 @@ export class Delivery {
   async #tasks(rows: Claimed[]): Promise<Task[]> {
     const repeated = rows.filter(({ doubt_ms }) => doubt_ms !== 0);
     if (repeated[0])
-      this.#log("warning", `repeating ${repeated.length} unconfirmed submissions, such as ${repeated[0].id}`);
+      this.#log("info", `repeating ${repeated.length} unconfirmed submissions, such as ${repeated[0].id}`);
     const old = rows.flatMap(({ id, doubt_ms }) => (doubt_ms > DOUBT_MS ? id : []));
     const [found, isComplete] = await this.outcomes(old);
-    const inDoubt = new Set(old.filter((id) => (found.has(id) ? found.get(id) === "unknown" : !isComplete)));
+    const known = new Set(old.filter((id) => (found.has(id) ? found.get(id) !== "unknown" : isComplete)));
     // The archive knows tasks whose IDs the leader has purged, and would accept again.
-    const finished = new Set(old.filter((id) => found.has(id) && !inDoubt.has(id)));
+    const finished = new Set(old.filter((id) => found.has(id) && known.has(id)));
     await this.#table.markSent(Object.fromEntries(Array.from(finished, (id) => [id, id])));
-    // This must follow the lookup, because the cluster keeps purging.
-    const retainedMs = repeated.length > 0 && this.#hooks ? await this.#hooks.retainedMs() : 0;
-    for (const { id, doubt_ms } of rows) if (doubt_ms + MARGIN_MS < retainedMs) inDoubt.delete(id);
+    const unknown = repeated.filter(({ id }) => !known.has(id));
+    // The idempotency key of a row protects its repetition.
+    const doubts = await this.#doubts(unknown, ["unique"]);
     const tasks: Task[] = [];
     const errors: [string, string][] = [];
     for (const row of rows.filter(({ id }) => !finished.has(id))) {
       try {
-        tasks.push({ row, body: this.#submission(row, inDoubt.has(row.id), retainedMs) });
+        tasks.push(this.#task(row, doubts.get(row.id)));
       } catch (error) {
         errors.push([row.id, messageOf(error)]);
       }
@@ -175,19 +223,17 @@ export class Delivery {
   }
 
   /** Throws an error if the row cannot be submitted. */
-  #submission(row: Claimed, isInDoubt: boolean, retainedMs: number): string {
-    const { id, kind, document, late_ms, doubt_ms } = row;
+  #task(row: Claimed, doubt: string | undefined): Task {
+    const { id, kind, document, late_ms } = row;
     if (document === null) throw new Error(`the document is larger than ${BATCH_BYTES_MAX} bytes`);
     const task = JSON.parse(document) as Record<string, unknown> | null;
     // Write access to the table must not be sufficient to run commands with the relay's token.
     if (task?.worker !== true || task.kind !== kind || ["after", "ref", "job"].some((name) => name in task))
       throw new Error("the document is not a single worker task of the row's kind");
-    if (isInDoubt && task.on_lost === "fail") throw new Error(`${IN_DOUBT}; on_lost forbids a second run`);
-    if (isInDoubt) this.#log("warning", `task ${id} may run twice: ${IN_DOUBT}`);
-    else if (doubt_ms > retainedMs && "unique" in task)
-      this.#log("warning", `task ${id} may run twice: ${MERGED}`);
+    if (doubt && task.on_lost === "fail") return { row, body: probe(id, kind), doubt };
+    if (doubt) this.#log("warning", `task ${id} may run twice: ${doubt}`);
     if ("delay" in task) task.delay = `${Math.max(Math.round(-late_ms), 0)}ms`;
-    return JSON.stringify({ ...task, id });
+    return { row, body: JSON.stringify({ ...task, id }) };
   }
 
   async #submit(tasks: Task[], rejections: Map<string, Rejection>): Promise<void> {
@@ -227,11 +273,13 @@ export class Delivery {
   async #record(tasks: Task[], results: Result[], rejections: Map<string, Rejection>): Promise<void> {
     const sent: Record<string, string> = {};
     const invalid: [string, string][] = [];
-    for (const [index, { row }] of tasks.entries()) {
+    for (const [index, task] of tasks.entries()) {
+      const { row } = task;
       const { id, error } = results[index] as Result;
       const isDenied = error?.code === "forbidden";
       if (!error) sent[row.id] = id as string;
-      else if (isInvalid(error)) invalid.push([row.id, error.message]);
+      else if (isFinal(error, task.doubt !== undefined))
+        invalid.push([row.id, reasonOf(task, error.message)]);
       else {
         rejections.set(row.kind, { message: error.message, isDenied });
         if (isDenied || ["full", "no_leader"].includes(error.kind)) this.#noteAbsent(row);
@@ -241,12 +289,12 @@ export class Delivery {
     await this.#markInvalid(invalid);
   }
 
-  async #markInvalid(errors: [string, string][]): Promise<void> {
+  async #markInvalid(errors: [string, string][], isCancelling = false): Promise<void> {
     // PostgreSQL rejects NUL and lone surrogates.
     const clean = errors.map(
       ([id, error]) => [id, clip(error.replace(/\0|\p{Surrogate}/gu, ""), 1024)] as const,
     );
-    await this.#table.markInvalid(Object.fromEntries(clean));
+    await this.#table.markInvalid(Object.fromEntries(clean), isCancelling);
     for (const [id, error] of clean.slice(0, 3)) this.#log("error", `outbox row ${id} is invalid: ${error}`);
   }
 }

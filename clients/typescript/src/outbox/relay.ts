@@ -10,7 +10,7 @@ import { RequestError } from "../errors.js";
 import { clip } from "../json.js";
 import { DatabaseError } from "./database.js";
 import { BATCH_BYTES_MAX, Delivery, type Log, type Rejection } from "./delivery.js";
-import { CHUNK_ROWS, KEEP_MS, type State, type Table } from "./table.js";
+import { type Cancelling, CHUNK_ROWS, KEEP_MS, type State, type Table } from "./table.js";
 
 const LEASE_MS = 10_000;
 const RENEW_MS = 2000;
@@ -70,8 +70,8 @@ export class Relay {
   #isActive = false;
   #isIsolated = false;
   #hasConnected = false;
-  /** The cancelling rows that the cluster lacked when it was asked. */
-  #missing = new Set<string>();
+  /** The cancelling rows for which the cluster named no task, each with the reason if it may have one. */
+  #missing = new Map<string, string | null>();
   #cancelAt = 0;
   #pruneAt = 0;
   #renewAt = 0;
@@ -268,9 +268,11 @@ export class Relay {
     const [states, isComplete] = await this.#delivery.outcomes(rows.map(({ id, task_id }) => task_id ?? id));
     const isUnknown = (id: string): boolean => (states.has(id) ? states.get(id) === "unknown" : !isComplete);
     await this.#recover(rows.filter(({ id, task_id }) => !task_id && isUnknown(id)));
-    const tasks: Record<string, string | null> = {};
+    const tasks: Record<string, string> = {};
+    const missing: Cancelling[] = [];
     const start = performance.now();
-    for (const { id, task_id, age_ms } of rows.sort((a, b) => Number(!a.task_id) - Number(!b.task_id))) {
+    for (const row of rows.sort((a, b) => Number(!a.task_id) - Number(!b.task_id))) {
+      const { id, task_id, age_ms } = row;
       const task = task_id ?? id;
       if (!states.has(task)) {
         await this.#holdLease();
@@ -293,22 +295,24 @@ export class Relay {
         }
       }
       if (task_id || states.get(task) !== "unknown") tasks[id] = task;
-      else if (age_ms > IN_FLIGHT_MS && this.#missing.has(id)) tasks[id] = null;
+      else if (age_ms > IN_FLIGHT_MS && this.#missing.has(id)) missing.push(row);
     }
     await this.#table.markCancelled(tasks);
+    await this.#delivery.settle(missing, this.#missing);
   }
 
   /** Checks whether rows were merged: immediately, and again when no submission can arrive any more. */
-  async #recover(rows: { id: string; kind: string; age_ms: number }[]): Promise<void> {
-    const [missing, kinds] = [new Set<string>(), new Map<string, string[]>()];
+  async #recover(rows: Cancelling[]): Promise<void> {
+    const [missing, kinds] = [new Map<string, string | null>(), new Map<string, string[]>()];
     for (const { id, kind, age_ms } of rows) {
-      if (age_ms <= IN_FLIGHT_MS && this.#missing.has(id)) missing.add(id);
+      const reason = this.#missing.get(id);
+      if (age_ms <= IN_FLIGHT_MS && reason !== undefined) missing.set(id, reason);
       else if (!kinds.get(kind)?.push(id)) kinds.set(kind, [id]);
     }
     this.#missing = missing;
     for (const [kind, ids] of kinds) {
       try {
-        for (const id of await this.#delivery.recover(kind, ids)) missing.add(id);
+        for (const [id, reason] of await this.#delivery.recover(kind, ids)) missing.set(id, reason);
       } catch (error) {
         const { status, message } = error as RequestError;
         if (status !== 403) throw error;

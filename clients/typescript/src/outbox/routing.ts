@@ -8,7 +8,7 @@ import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
 import { Delivery } from "./delivery.js";
-import { type Found, isPending, type Table } from "./table.js";
+import { type Found, isPending, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
 
 const TASK_PATH = /^\/v1\/tasks\/([0-9a-f]{32})(\/cancel|\/signals\/.+)?$/;
 
@@ -66,7 +66,9 @@ export class Router {
   /** Submits a row, with retries like a request. Returns the row when it is no longer pending. */
   async #deliver(id: string): Promise<Found> {
     const deadline = performance.now() + this.#timeoutMs;
-    const delivery = new Delivery(this.#table, this.#cluster, (_, message) => console.warn(message));
+    const delivery = new Delivery(this.#table, this.#cluster, (level, message) => {
+      if (level !== "info") console.warn(message);
+    });
     for (let pauseMs = POLL_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, QUICK_MS)) {
       const { message, isDenied } = await delivery.deliver([id]).then(
         ({ rejections }) => [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
@@ -146,6 +148,9 @@ export class Router {
 
 /** Describes a row like a task. */
 function viewOf({ id, state, error }: Found): TaskResult {
+  // Discarding such a row does not change its outcome.
+  if (error?.startsWith(UNKNOWN) || error?.startsWith(UNCANCELLED))
+    return { id, state: "failed", error: { message: error } };
   if (state === "invalid")
     return { id, state: "failed", error: { message: `the outbox could not submit the task: ${error}` } };
   if (state === "cancelled") return { id, state, error: { message: "the task was cancelled in the outbox" } };

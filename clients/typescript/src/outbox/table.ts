@@ -2,7 +2,7 @@
 //
 //   scheduled --> ready --> sent <--- cancelling    A row has `attempted_at` if the cluster may have received it.
 //       |          | `----> invalid     ^   |       Only a relay can complete the cancellation of such a row.
-//       `----------+--------------------'   v
+//       `----------+--------------------'   v       If it cannot determine the outcome, the row becomes invalid.
 //                  `--------------------> cancelled
 //
 // Only ready rows are indexed by lane, so future rows add nothing to the cost of choosing the next ones.
@@ -36,8 +36,17 @@ const SKIP_LOCKED = "FOR UPDATE OF taskd_outbox SKIP LOCKED";
 
 const CANCEL = `UPDATE taskd_outbox
   SET state = CASE WHEN attempted_at IS NULL THEN 'cancelled' ELSE 'cancelling' END, done_at = ${NOW}`;
-const RESEND = `UPDATE taskd_outbox
-  SET state = 'scheduled', attempted_at = NULL, done_at = NULL, task_id = NULL, error = NULL`;
+
+// In both SDKs, these start the errors of rows whose tasks may run.
+export const UNKNOWN = "the outcome is unknown";
+export const UNCANCELLED = "the outcome of the cancellation is unknown";
+const IS_UNKNOWN = `starts_with(error, '${UNKNOWN}')`;
+const IS_UNCANCELLED = `starts_with(error, '${UNCANCELLED}')`;
+/** A cancelled row is never submitted again, and a row that the cluster may have received keeps that time. */
+const RESEND = `UPDATE taskd_outbox SET task_id = NULL, error = NULL,
+  state = CASE WHEN ${IS_UNCANCELLED} THEN 'cancelling' ELSE 'scheduled' END,
+  done_at = CASE WHEN ${IS_UNCANCELLED} THEN ${NOW} END,
+  attempted_at = CASE WHEN state = 'sent' OR ${IS_UNKNOWN} OR ${IS_UNCANCELLED} THEN attempted_at END`;
 
 /** The age of the oldest row in each state, in milliseconds. It is negative for a future row. */
 export type Ages = Record<State, number | null>;
@@ -55,6 +64,14 @@ export interface Picked {
   lane: string;
   bytes: number;
   fills_quota: boolean;
+}
+
+export interface Cancelling {
+  id: string;
+  kind: string;
+  task_id: string | null;
+  age_ms: number;
+  doubt_ms: number;
 }
 
 export interface Claimed {
@@ -223,13 +240,23 @@ export class Table {
   /** Records the task of each row. A cancellation in the meantime remains to be forwarded. */
   markSent(tasks: Values): Promise<void> {
     const update = `UPDATE taskd_outbox SET task_id = given.value, done_at = ${NOW}, error = NULL,
-      state = CASE WHEN state IN ('cancelling', 'cancelled') THEN 'cancelling' ELSE 'sent' END`;
+      state = CASE WHEN state IN ('cancelling', 'cancelled') OR ${IS_UNCANCELLED} THEN 'cancelling' ELSE 'sent' END`;
     return this.#update(update, tasks, "task_id IS NULL");
   }
 
-  markInvalid(errors: Values): Promise<void> {
+  /** Returns the rows whose documents have one of the fields. */
+  async withFields(ids: string[], fields: string[]): Promise<string[]> {
+    if (ids.length === 0) return [];
+    // Within a JSON string, the quotation marks would be escaped.
+    const hasField = fields.map((field) => `strpos(document, '"${field}":') > 0`).join(" OR ");
+    const rows = await this.database.run<{ id: string }>(`SELECT id ${select(ids)} AND (${hasField})`);
+    return rows.map(({ id }) => id);
+  }
+
+  markInvalid(errors: Values, isCancelling: boolean): Promise<void> {
     const update = `UPDATE taskd_outbox SET state = 'invalid', error = given.value, done_at = ${NOW}`;
-    return this.#update(update, errors, IS_PENDING);
+    const condition = isCancelling ? `${STATE} = 'cancelling' AND task_id IS NULL` : IS_PENDING;
+    return this.#update(update, errors, condition);
   }
 
   cancel(id: string): Promise<void> {
@@ -237,9 +264,10 @@ export class Table {
   }
 
   /** Returns cancelled rows that the cluster may have received. */
-  cancelling(): Promise<{ id: string; kind: string; task_id: string | null; age_ms: number }[]> {
-    return this.database.run(`SELECT id, kind, task_id, ${msSince("done_at")} AS age_ms FROM taskd_outbox
-      WHERE state = 'cancelling' ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
+  cancelling(): Promise<Cancelling[]> {
+    return this.database.run(`
+      SELECT id, kind, task_id, ${msSince("done_at")} AS age_ms, ${msSince("attempted_at")} AS doubt_ms
+      FROM taskd_outbox WHERE state = 'cancelling' ORDER BY ${TIME} LIMIT ${CHUNK_ROWS}`);
   }
 
   /** Completes cancellations. The value is the row's task, if the cluster knows one. */

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from .. import _json, _waiting
@@ -13,7 +13,7 @@ from .._errors import RequestError
 from .._log import logger
 from .._transport import Request
 from .database import Row
-from .table import Table
+from .table import UNCANCELLED, UNKNOWN, Table
 
 # Half of the limit for the payloads of one request. Every valid document is smaller.
 BATCH_BYTES_MAX = 2 * 1024 * 1024
@@ -26,13 +26,17 @@ _DOUBT_MS = 5 * 60 * 1000
 # Covers the time from a claim to its submission, and the drift between the database and the leader.
 _MARGIN_MS = 60_000
 
-_IN_DOUBT = "an earlier submission was not confirmed, and the cluster may have purged its task since then"
-_MERGED = "an earlier submission was not confirmed, and may have been merged into a task that has started"
+_UNCONFIRMED = "an earlier submission was not confirmed"
+_PURGED = f"{_UNCONFIRMED}, and the cluster may have purged its task since then"
+_MERGED = f"{_UNCONFIRMED}, and may have been merged into another task"
+_FOREIGN = f"{_UNCONFIRMED}, and came from a relay whose token has another owner"
 
 
 class _Task(NamedTuple):
     row: Row
     body: bytes
+    # Set if the body is only a probe: the reason why the row might otherwise run twice.
+    doubt: str | None = None
 
 
 class Rejection(NamedTuple):
@@ -91,38 +95,63 @@ class Delivery:
             return found, False
         return found, True
 
-    def recover(self, kind: str, ids: list[str]) -> set[str]:
-        """Records the tasks that unconfirmed rows were merged into. Returns the IDs that the cluster lacks.
+    def recover(self, kind: str, ids: list[str]) -> dict[str, str | None]:
+        """Records the tasks that unconfirmed rows were merged into. Raises `RequestError`.
 
-        Only a submission resolves the ID of a merged row. A dependency that does not exist ensures that it is
-        otherwise rejected. Raises `RequestError`.
+        Returns the IDs for which the cluster names no task, each with the reason if it may have one.
         """
         self._check()
-        probe = {"kind": kind, "worker": True, "after": {os.urandom(16).hex(): "success"}}
-        body = _json.dumps({"tasks": [{**probe, "id": id} for id in ids]}).encode()
+        body = b'{"tasks":[%b]}' % b",".join(_probe(id, kind) for id in ids)
         try:
             response = self._client.direct.request(Request("POST", "/v1/tasks", body, once=True))
         except RequestError as error:
-            if error.status not in (400, 409):
+            if error.status not in (400, 409, 413):
                 raise
-            return set(ids)
+            if half := len(ids) // 2:
+                return self.recover(kind, ids[:half]) | self.recover(kind, ids[half:])
+            return {ids[0]: f"{_UNCONFIRMED}, and its lookup was rejected: {error}"}
         results = dict(zip(ids, _results(response, len(ids)), strict=True))
         errors = {id: result["error"] for id, result in results.items() if result.get("error")}
         self._table.mark_sent({id: results[id]["id"] for id in ids if id not in errors})
-        return {id for id, error in errors.items() if _is_invalid(error)}
+        return {
+            id: _FOREIGN if error["kind"] == "conflict" else None
+            for id, error in errors.items()
+            if _is_final(error, is_probe=True)
+        }
+
+    def settle(self, rows: list[Row], reasons: Mapping[str, str | None]) -> None:
+        """Completes the cancellation of rows that `recover` has just returned with `reasons`.
+
+        A row becomes `cancelled` only if the cluster would have retained its ID.
+        """
+        doubts = self._doubts(rows, ("unique", "idempotency_key"))
+        doubts |= {row["id"]: reason for row in rows if (reason := reasons[row["id"]])}
+        self._table.mark_cancelled({row["id"]: None for row in rows if row["id"] not in doubts})
+        errors = {id: f"{UNCANCELLED}: {doubt}" for id, doubt in doubts.items()}
+        self._mark_invalid(errors, is_cancelling=True)
+
+    def _doubts(self, rows: list[Row], merging: tuple[str, ...]) -> dict[str, str]:
+        """Returns the rows whose IDs the cluster may have purged, each with the reason.
+
+        Call this after looking up their IDs, because the cluster keeps purging. `merging` are the fields with
+        which a row's ID is known only as an alias.
+        """
+        retained_ms = self._retained_ms() if rows else 0
+        rows = [row for row in rows if row["doubt_ms"] + _MARGIN_MS >= retained_ms]
+        doubts = dict.fromkeys(self._table.with_fields([row["id"] for row in rows], merging), _MERGED)
+        return doubts | {row["id"]: _PURGED for row in rows if row["doubt_ms"] > _DOUBT_MS}
 
     def _tasks(self, rows: list[Row]) -> list[_Task]:
         """Returns the submissions of the rows that need one, and marks the others."""
         if repeated := [row for row in rows if row["doubt_ms"]]:
-            logger().warning(
+            logger().info(
                 "repeating %d unconfirmed submissions, such as %s", len(repeated), repeated[0]["id"]
             )
         old = {row["id"] for row in rows if row["doubt_ms"] > _DOUBT_MS}
         found, is_complete = self.outcomes(old)
-        unknown = {id for id in old if not found.get(id, is_complete)}
-        # This must follow the lookup, because the cluster keeps purging.
-        retained_ms = self._retained_ms() if repeated else 0
-        unknown -= {row["id"] for row in rows if row["doubt_ms"] + _MARGIN_MS < retained_ms}
+        known = {id for id in old if found.get(id, is_complete)}
+        # The idempotency key of a row protects its repetition.
+        doubts = self._doubts([row for row in repeated if row["id"] not in known], ("unique",))
         # The archive knows tasks whose IDs the leader has purged, and would accept again.
         finished = {id: id for id in old if found.get(id)}
         self._table.mark_sent(finished)
@@ -131,7 +160,7 @@ class Delivery:
             if row["id"] in finished:
                 continue
             try:
-                tasks.append(_Task(row, _submission(row, row["id"] in unknown, retained_ms)))
+                tasks.append(_task(row, doubts.get(row["id"])))
             except (ValueError, RecursionError) as error:
                 errors[row["id"]] = str(error)
         self._mark_invalid(errors)
@@ -174,12 +203,13 @@ class Delivery:
 
     def _record(self, tasks: list[_Task], results: list[Any], rejections: dict[str, Rejection]) -> None:
         sent, invalid = {}, {}
-        for (row, _), result in zip(tasks, results, strict=True):
+        for task, result in zip(tasks, results, strict=True):
+            row = task.row
             if not (error := result.get("error")):
                 sent[row["id"]] = result["id"]
                 continue
-            if _is_invalid(error):
-                invalid[row["id"]] = error["message"]
+            if _is_final(error, is_probe=bool(task.doubt)):
+                invalid[row["id"]] = _reason(task, error["message"])
                 continue
             is_denied = error.get("code") == "forbidden"
             rejections[row["kind"]] = Rejection(error["message"], is_denied)
@@ -188,9 +218,9 @@ class Delivery:
         self._table.mark_sent(sent)
         self._mark_invalid(invalid)
 
-    def _mark_invalid(self, errors: dict[str, str]) -> None:
+    def _mark_invalid(self, errors: dict[str, str], is_cancelling: bool = False) -> None:
         errors = {id: _json.truncated(error.replace("\0", ""), 1024) for id, error in errors.items()}
-        self._table.mark_invalid(errors)
+        self._table.mark_invalid(errors, is_cancelling)
         for id, error in list(errors.items())[:3]:
             logger().error("outbox row %s is invalid: %s", id, error)
 
@@ -202,15 +232,23 @@ def _results(response: dict[str, Any], count: int) -> list[Any]:
     return results
 
 
-def _is_invalid(error: dict[str, Any]) -> bool:
-    return error["kind"] in ("invalid", "conflict") and error.get("code") != "forbidden"
+def _is_final(error: dict[str, Any], is_probe: bool) -> bool:
+    # The cluster looks up the ID before it checks the limits.
+    kinds = ("invalid", "conflict", "full") if is_probe else ("invalid", "conflict")
+    return error["kind"] in kinds and error.get("code") != "forbidden"
 
 
 def _first_claims(rows: list[Row]) -> dict[str, str]:
     return {row["id"]: row["claim"] for row in rows if not row["doubt_ms"]}
 
 
-def _submission(row: Row, in_doubt: bool, retained_ms: int) -> bytes:
+def _probe(id: str, kind: str) -> bytes:
+    """Returns a submission that resolves a known ID or alias. Otherwise, its dependency makes it invalid."""
+    after = {os.urandom(16).hex(): "success"}
+    return _json.dumps({"id": id, "kind": kind, "worker": True, "after": after}).encode()
+
+
+def _task(row: Row, doubt: str | None) -> _Task:
     """Raises `ValueError` if the row cannot be submitted."""
     if row["document"] is None:
         raise ValueError(f"the document is larger than {BATCH_BYTES_MAX} bytes")
@@ -219,12 +257,19 @@ def _submission(row: Row, in_doubt: bool, retained_ms: int) -> bytes:
     is_worker_task = isinstance(task, dict) and task.get("worker") is True and task.get("kind") == row["kind"]
     if not is_worker_task or task.keys() & {"after", "ref", "job"}:
         raise ValueError("the document is not a single worker task of the row's kind")
-    if in_doubt and task.get("on_lost") == "fail":
-        raise ValueError(f"{_IN_DOUBT}; on_lost forbids a second run")
-    if in_doubt:
-        logger().warning("task %s may run twice: %s", row["id"], _IN_DOUBT)
-    elif row["doubt_ms"] > retained_ms and "unique" in task:
-        logger().warning("task %s may run twice: %s", row["id"], _MERGED)
+    if doubt and task.get("on_lost") == "fail":
+        return _Task(row, _probe(row["id"], row["kind"]), doubt)
+    if doubt:
+        logger().warning("task %s may run twice: %s", row["id"], doubt)
     if "delay" in task:
         task["delay"] = f"{max(round(-row['late_ms']), 0)}ms"
-    return _json.dumps({**task, "id": row["id"]}).encode()
+    return _Task(row, _json.dumps({**task, "id": row["id"]}).encode())
+
+
+def _reason(task: _Task, message: str) -> str:
+    """Returns the error of a row whose submission was rejected with `message`."""
+    if task.doubt:
+        return f"{UNKNOWN}: {task.doubt}; on_lost forbids a second run"
+    if task.row["doubt_ms"]:
+        return f"{UNKNOWN}: {_UNCONFIRMED}, and its repetition was rejected: {message}"
+    return message

@@ -79,8 +79,8 @@ class Relay:
         self._turns: dict[str, float] = {}
         self._lanes: dict[tuple[str, int], str] = {}
         self._logged: dict[str, float] = {}
-        # The cancelling rows that the cluster lacked when it was asked.
-        self._missing: set[str] = set()
+        # The cancelling rows for which the cluster named no task, each with the reason if it may have one.
+        self._missing: dict[str, str | None] = {}
 
     def run(self, is_stopped: Callable[[], bool]) -> None:
         while not is_stopped():
@@ -230,7 +230,8 @@ class Relay:
         self._log(f"the outbox cannot submit {kind}: {rejection.message}")
 
     def _forward_cancellations(self) -> None:
-        tasks: dict[str, str | None] = {}
+        tasks: dict[str, str] = {}
+        missing: list[Row] = []
         rows = self._table.cancelling()
         outcomes, is_complete = self._delivery.outcomes(row["task_id"] or row["id"] for row in rows)
         self._recover([row for row in rows if not (row["task_id"] or outcomes.get(row["id"], is_complete))])
@@ -257,12 +258,14 @@ class Relay:
             if row["task_id"] or outcomes.get(task) != {}:
                 tasks[row["id"]] = task
             elif row["age_ms"] > _IN_FLIGHT_MS and row["id"] in self._missing:
-                tasks[row["id"]] = None
+                missing.append(row)
         self._table.mark_cancelled(tasks)
+        self._delivery.settle(missing, self._missing)
 
     def _recover(self, rows: list[Row]) -> None:
         """Checks whether rows were merged: immediately, and again when no submission can arrive any more."""
-        self._missing &= {row["id"] for row in rows if row["age_ms"] <= _IN_FLIGHT_MS}
+        recent = {row["id"] for row in rows if row["age_ms"] <= _IN_FLIGHT_MS}
+        self._missing = {id: reason for id, reason in self._missing.items() if id in recent}
         kinds: dict[str, list[str]] = {}
         for row in rows:
             if row["id"] not in self._missing:

@@ -3,7 +3,7 @@
 ```text
 scheduled --> ready --> sent <--- cancelling    A row has `attempted_at` if the cluster may have received it.
     |          | `----> invalid     ^   |       Only a relay can complete the cancellation of such a row.
-    `----------+--------------------'   v
+    `----------+--------------------'   v       If it cannot determine the outcome, the row becomes invalid.
                `--------------------> cancelled
 ```
 
@@ -39,9 +39,17 @@ _JOIN_GIVEN = "FROM {pairs}(:rows) AS given CROSS JOIN taskd_outbox WHERE taskd_
 _CANCEL = """
     UPDATE taskd_outbox
     SET state = CASE WHEN attempted_at IS NULL THEN 'cancelled' ELSE 'cancelling' END, done_at = {now}"""
-_RESEND = """
-    UPDATE taskd_outbox
-    SET state = 'scheduled', attempted_at = NULL, done_at = NULL, task_id = NULL, error = NULL"""
+
+# In both SDKs, these start the errors of rows whose tasks may run.
+UNKNOWN = "the outcome is unknown"
+UNCANCELLED = "the outcome of the cancellation is unknown"
+_IS_UNKNOWN, _IS_UNCANCELLED = (f"substr(error, 1, {len(it)}) = '{it}'" for it in (UNKNOWN, UNCANCELLED))
+# A cancelled row is never submitted again, and a row that the cluster may have received keeps that time.
+_RESEND = f"""
+    UPDATE taskd_outbox SET task_id = NULL, error = NULL,
+        state = CASE WHEN {_IS_UNCANCELLED} THEN 'cancelling' ELSE 'scheduled' END,
+        done_at = CASE WHEN {_IS_UNCANCELLED} THEN {{now}} END,
+        attempted_at = CASE WHEN state = 'sent' OR {_IS_UNKNOWN} OR {_IS_UNCANCELLED} THEN attempted_at END"""
 
 
 def _ms_since(time: str) -> str:
@@ -241,14 +249,24 @@ class Table:
         """Records the task of each row. A cancellation in the meantime remains to be forwarded."""
         statement = f"""
             UPDATE taskd_outbox SET task_id = given.value, done_at = {{now}}, error = NULL,
-                state = CASE WHEN state IN ('cancelling', 'cancelled') THEN 'cancelling' ELSE 'sent' END
+                state = CASE
+                    WHEN state IN ('cancelling', 'cancelled') OR {_IS_UNCANCELLED} THEN 'cancelling'
+                    ELSE 'sent' END
             {_GIVEN} AND task_id IS NULL"""
         self._update(statement, tasks)
 
-    def mark_invalid(self, errors: Mapping[str, str]) -> None:
+    def with_fields(self, ids: list[str], fields: Iterable[str]) -> list[str]:
+        """Returns the rows whose documents have one of the fields."""
+        # Within a JSON string, the quotation marks would be escaped.
+        has_field = " OR ".join(f"""replace(document, '"{field}":', '') <> document""" for field in fields)
+        statement = f"SELECT taskd_outbox.id {_JOIN_GIVEN} AND ({has_field})"
+        return [row["id"] for row in self._run(statement, rows=_keys(ids))] if ids else []
+
+    def mark_invalid(self, errors: Mapping[str, str], is_cancelling: bool) -> None:
+        state = "= 'cancelling' AND task_id IS NULL" if is_cancelling else f"IN {PENDING}"
         statement = f"""
             UPDATE taskd_outbox SET state = 'invalid', error = given.value, done_at = {{now}}
-            {_GIVEN} AND state || '' IN {PENDING}"""
+            {_GIVEN} AND state || '' {state}"""
         self._update(statement, errors)
 
     def cancel(self, id: str) -> None:
@@ -257,8 +275,9 @@ class Table:
     def cancelling(self) -> list[Row]:
         """Returns cancelled rows that the cluster may have received."""
         return self._run(f"""
-            SELECT id, kind, task_id, COALESCE({_ms_since("done_at")}, 0) AS age_ms FROM taskd_outbox
-            WHERE state = 'cancelling' ORDER BY {_TIME} LIMIT {CHUNK_ROWS}""")
+            SELECT id, kind, task_id, COALESCE({_ms_since("done_at")}, 0) AS age_ms,
+                COALESCE({_ms_since("attempted_at")}, 0) AS doubt_ms
+            FROM taskd_outbox WHERE state = 'cancelling' ORDER BY {_TIME} LIMIT {CHUNK_ROWS}""")
 
     def mark_cancelled(self, tasks: Mapping[str, str | None]) -> None:
         """Completes cancellations. The value is the row's task, if the cluster knows one."""
