@@ -147,13 +147,13 @@ impl Engine {
     /// Records the success of an attempt that had been abandoned as lost. The task becomes `succeeded` and never runs again,
     /// because the runner is about to learn that its report is stored durably.
     ///
-    /// If a newer attempt already runs, it may finish, because ending it half-way could destroy the result. The task then
-    /// succeeds however the newer attempt ends.
+    /// A newer attempt that has been sent may already run, even if that is not confirmed. It may finish, because terminating it
+    /// halfway could destroy the result. The task then succeeds however the newer attempt ends.
     fn record_late_success(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
         let Some(task) = self.db.get(attempt.task) else { return };
         let newer = attempt_id(task.id(), task.attempt_count);
         let runs = !task.state().is_final()
-            && self.attempts.get(newer).is_some_and(|open| open.sent == Sent::Accepted);
+            && self.attempts.get(newer).is_some_and(|open| open.sent != Sent::Unsent);
         if runs {
             self.db.change(attempt.task, |task| {
                 if let Some(kept) = task.attempts.iter_mut().find(|kept| kept.number == attempt.number) {

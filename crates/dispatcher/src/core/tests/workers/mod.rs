@@ -132,6 +132,20 @@ fn lost_responses_are_repeated_also_by_the_next_leader() {
 }
 
 #[test]
+fn a_late_success_does_not_cancel_a_newer_attempt_that_is_not_confirmed_yet() {
+    let (mut leader, mut worker) = (Leader::new(), Worker::new("w", 2));
+    let id = leader.submit(task(&[]));
+    leader.sync(&mut worker);
+    leader.pass(FENCE_MS + 100);
+    assert_eq!(leader.starts(&mut worker), [attempt_id(id, 2)]);
+    worker.succeed(attempt_id(id, 1), "first");
+    assert_eq!((leader.sync(&mut worker).cancel, leader.state(id)), (vec![], TaskState::Running));
+    worker.succeed(attempt_id(id, 2), "second");
+    leader.sync(&mut worker);
+    assert_eq!(leader.result(id).result.as_deref(), Some("first"));
+}
+
+#[test]
 fn a_silent_worker_keeps_its_attempt_and_lock_until_the_lease_expires() {
     let (mut leader, mut dead, mut next) = (Leader::new(), Worker::new("dead", 1), Worker::new("next", 2));
     let mut spec = task(&[]);
