@@ -48,8 +48,11 @@ def is_signalled(number: int) -> bool:
     return number % 10 != 0
 
 
-def violations(number: int, id: str, marks: list[Mark]) -> Iterator[str]:
-    """Checks one `order`. A step can be repeated only if its worker was lost before it was recorded."""
+def violations(number: int, id: str, marks: list[Mark], has_partitions: bool = False) -> Iterator[str]:
+    """Checks one `order`. A step can be repeated only if its worker was lost before it was recorded.
+
+    A partitioned worker can report a success after the next call has started, and that result counts.
+    """
     calls: dict[str, list[Mark]] = defaultdict(list)
     for position, mark in enumerate(marks):
         calls[mark.name].append(mark)
@@ -62,24 +65,26 @@ def violations(number: int, id: str, marks: list[Mark]) -> Iterator[str]:
         yield "it did not finish"
         return
     last = {name: repeated[-1] for name, repeated in calls.items()}
-    token, result = last["charge"].seen, last["report"].seen
+    token, result = last["charge"].seen, last["report"].seen or {}
     expected = {*PREDECESSORS} - {"refund" if is_signalled(number) else "", "survey" if token[1] == 1 else ""}
     if last.keys() != expected:
         yield f"its steps are {sorted(last)}"
         return
+
+    def recorded(name: str, seen: object) -> object:
+        """Returns `seen` if that can be the step's result, and otherwise the result of its last call."""
+        return seen if has_partitions and seen in [mark.call for mark in calls[name]] else last[name].call
+
     winner, parcels = last["ship"].seen
-    delivery = number if is_signalled(number) else last["refund"].call
-    if result != {
-        "token": token,
-        "winner": winner,
-        "shipped": last["ship"].call,
-        "delivery": delivery,
-        "id": id,
-    }:
+    shipped = recorded("ship", result.get("shipped"))
+    delivery = number if is_signalled(number) else recorded("refund", result.get("delivery"))
+    if result != {"token": token, "winner": winner, "shipped": shipped, "delivery": delivery, "id": id}:
         yield f"its result is {result}"
-    paid = [last[name].seen for name in ("pack-0", "pack-1", "close")]
-    if paid != [last["charge"].call] * 3 or parcels != [last["pack-0"].call, last["pack-1"].call]:
-        yield "a step received a result that is not the last one"
+    paid = recorded("charge", last["close"].seen)
+    inputs = {"pack-0": paid, "pack-1": paid, "close": paid, "refund": shipped, "survey": shipped}
+    packed = [recorded(f"pack-{index}", parcels[index]) for index in (0, 1)]
+    if parcels != packed or any(last[name].seen != inputs[name] for name in inputs.keys() & last.keys()):
+        yield "a step received a result that is not the recorded one"
 
 
 class Run:
@@ -241,6 +246,12 @@ def test_checker_detects_repeated_steps_and_lost_signals() -> None:
     assert "ran after" in next(violations(1, "w", [*marks, Mark("charge", "c.2", token), report]))
     assert "several tasks" in next(violations(1, "w", [Mark("charge", "d.1", token), *marks, report]))
     assert "result" in next(violations(1, "w", [*marks, report._replace(seen={**result, "delivery": None})]))
+    repeated = [marks[0], Mark("charge", "c.2", token), *marks[1:4]]
+    assert "recorded one" in next(violations(1, "w", [*repeated, marks[4], report]))
+    assert not list(violations(1, "w", [*repeated, marks[4], report], True))
+    assert "recorded one" in next(violations(1, "w", [*repeated, Mark("close", "x.1", "c.2"), report], True))
+    for wrong in (None, {**result, "shipped": "s.2"}):
+        assert "result" in next(violations(1, "w", [*marks, report._replace(seen=wrong)], True))
     assert "not finish" in next(violations(1, "w", marks))
 
 

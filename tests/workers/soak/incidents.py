@@ -20,6 +20,7 @@ APP = "incidents"
 # Only the Python worker has the handler of the backlog.
 MODULES = {"python": "incidents", "typescript": "handlers"}
 BACKLOG_TASKS = 600
+SUBMISSIONS_MAX = 3
 # The duration of an outage, and of the time between two. The backlog occupies every slot meanwhile.
 OUTAGE_S = 45
 # A healthy task has starved if this many attempts of the backlog have started while it waited.
@@ -125,11 +126,14 @@ class Incidents:
             self.release()
             return
         self._outage.touch()
-        orders = [(next(self._numbers), "x" * 1000) for _ in range(BACKLOG_TASKS)]
         options = {"retries": 1000, "retry_backoff": "200ms", "retry_backoff_max": "2s"}
-        with contextlib.suppress(ClientError):
-            ids = self._clients["python"].submit_many("store", orders, **options)
-            self._submitted += [Submitted(id, "store", n) for id, (n, _) in zip(ids, orders, strict=True)]
+        # If a fault made the suite skip a backlog, the load would appear to have stalled.
+        for _ in range(SUBMISSIONS_MAX):
+            orders = [(next(self._numbers), "x" * 1000) for _ in range(BACKLOG_TASKS)]
+            with contextlib.suppress(ClientError):
+                ids = self._clients["python"].submit_many("store", orders, **options)
+                self._submitted += [Submitted(id, "store", n) for id, (n, _) in zip(ids, orders, strict=True)]
+                return
 
     def release(self) -> None:
         self._outage.unlink(missing_ok=True)

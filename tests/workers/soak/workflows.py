@@ -22,7 +22,8 @@ def check(ids: Mapping[int, str], tasks: Mapping[str, Task], marks: Mapping[str,
     finished = {number: id for number, id in ids.items() if id in tasks}
     for number, id in finished.items():
         history = [*marks.get(str(number), ()), Mark("report", id, tasks[id].result)]
-        found = violations(number, id, history) if tasks[id].state == "succeeded" else [tasks[id].state]
+        state = tasks[id].state
+        found = violations(number, id, history, has_partitions=True) if state == "succeeded" else [state]
         report.violations += [f"Workflow: {number} ({id}): {text}" for text in found]
     report.counts = {"workflows": len(finished), "signals": sum(map(is_signalled, finished))}
     return report
