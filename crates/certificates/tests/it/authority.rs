@@ -75,14 +75,15 @@ fn a_bundle_is_out_of_date_when_the_ca_has_changed() {
 
 #[test]
 fn nothing_outlives_the_ca() {
-    let ca = Authority::new(now() - 3_640 * DAY_MS).unwrap();
+    let now = now();
+    let ca = Authority::new(now - 3_640 * DAY_MS).unwrap();
     let to = Participant::Node("n1".parse().unwrap());
-    let issued = ca.issue(&to, 365, now()).unwrap();
+    let issued = ca.issue(&to, 365, now).unwrap();
     assert_eq!(issued.facts.not_after_ms, ca.certificate().not_after_ms);
-    assert_eq!(issued.facts.not_before_ms, (now() / 1_000 - 3_600) * 1_000);
-    assert!(matches!(ca.issue(&to, 365, now() + 11 * DAY_MS), Err(MakeError::Ended(_))));
+    assert_eq!(issued.facts.not_before_ms, (now / 1_000 - 3_600) * 1_000);
+    assert!(matches!(ca.issue(&to, 365, now + 11 * DAY_MS), Err(MakeError::Ended(_))));
     // It can still be renewed, and what vouches for the next one ends with it.
-    let next = ca.renewed(now()).unwrap();
+    let next = ca.renewed(now).unwrap();
     let bundle = Bundle::read(node(&next, "n1").as_bytes()).unwrap();
     assert_eq!(bundle.chain[1].not_after_ms, ca.certificate().not_after_ms);
 }
