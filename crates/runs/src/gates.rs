@@ -32,7 +32,7 @@ pub fn signal(
         _ => {
             let (id, name) = (target.id(), &signal.name);
             return Err(invalid(format!(
-                "task {id} is neither a run nor a step that waits for signal {name}"
+                "task {id} is not a workflow, a run of a job, or a step that waits for signal {name}"
             )));
         }
     };

@@ -4,7 +4,7 @@ use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::gate::{Received, Signal};
 use proto::workflow::STEPS_MAX;
-use task_engine::{Control, Now};
+use task_engine::{Control, Engine, Now};
 use task_store::{Owner, Task};
 
 use crate::gates::{check_repetition, not_waiting, stored_signal};
@@ -18,6 +18,11 @@ const RESERVED_MAX: usize = 16;
 /// Returns true if a retry of the workflow `run` has removed the step from its history.
 pub(crate) fn is_replaced(run: &Task, step: &Task) -> bool {
     run.run.as_ref().is_some_and(|record| record.replaced.contains(&step.order()))
+}
+
+/// Returns the names of the signals that a workflow has received, but has not waited for.
+pub(super) fn unconsumed(engine: &Engine, id: TaskId) -> impl Iterator<Item = &str> {
+    engine.db().entry_names(Owner::Task(id)).filter_map(|name| name.strip_prefix(PREFIX))
 }
 
 /// Stores a signal for a workflow, or compares it with the earlier one. `gate` is the finished gate with its name, if any.
@@ -41,7 +46,7 @@ pub(crate) fn signal_without_gate(
         let message = format!("workflow {id} no longer waits for signal {} (state: {state})", signal.name);
         return Err(ApiError::new(ApiErrorKind::Conflict, message));
     }
-    let pending = engine.db().entry_names(owner).filter(|name| name.starts_with(PREFIX)).count();
+    let pending = unconsumed(engine, id).count();
     let consumed = engine.db().steps_of(run).filter(|it| it.gate().is_some_and(|it| it.received.is_some()));
     if pending + consumed.count() >= STEPS_MAX {
         let message = format!("workflow {id} has reached the limit of {STEPS_MAX} signals");

@@ -11,6 +11,7 @@ use task_store::Task;
 use super::ending::{Ending, ending, failed_step};
 use super::history::{History, Step};
 use super::plan::cleanup_outcome;
+use super::signals::unconsumed;
 use super::throttle::Lane;
 use super::{Workflows, growth};
 use crate::Runs;
@@ -25,6 +26,9 @@ const DEPENDENCIES_MAX: usize = 10_000;
 
 /// Number of kinds that the status names for each type of problem.
 const KINDS_MAX: usize = 8;
+
+/// Number of unconsumed signals that an explanation names.
+const SIGNALS_MAX: usize = 5;
 
 /// Returns the number of finished steps, and the condition that needs attention. It contains no data of the workflow.
 pub(super) fn progress(history: &History<'_>) -> Progress {
@@ -113,12 +117,23 @@ pub(crate) fn why(
                 _ => format!("step {name}"),
             };
             let hint = why_gate(now, task).and_then(|(_, hint)| hint);
-            let why = why_open_step(task, why_step);
+            let mut why = why_open_step(task, why_step);
+            if task.gate().is_some_and(|gate| gate.signal.is_some()) {
+                why.extend(other_signals(engine, run));
+            }
             (format!("{subject}: {why}"), hint.unwrap_or_else(|| format!("taskd task why {}", task.id())))
         }
         (None, None) => return Some((lead, None)),
     };
     Some((format!("{lead}; {why}"), Some(hint)))
+}
+
+/// Lists the signals that a workflow has not consumed, because one of them may have a misspelled name.
+fn other_signals(engine: &Engine, run: &Task) -> Option<String> {
+    let mut names = unconsumed(engine, run.id());
+    let mut listed: Vec<_> = names.by_ref().take(SIGNALS_MAX).map(str::to_owned).collect();
+    listed.extend(Some(names.count()).filter(|rest| *rest > 0).map(|rest| format!("{rest} more")));
+    (!listed.is_empty()).then(|| format!("; received, but not awaited: {}", text::and(&listed)))
 }
 
 /// Returns the reason and the hint for a step that can never fit into the quota of its kind.

@@ -107,6 +107,20 @@ fn a_late_success_changes_no_replay_until_the_workflow_is_retried() {
 }
 
 #[test]
+fn a_workflow_that_waits_for_a_signal_lists_the_others_that_it_has_received() {
+    let mut shop = Shop::new();
+    let id = shop.submit(workflow());
+    shop.decide(run(vec![signal("delivered", None)]));
+    assert!(shop.leader.why(id).ends_with("waiting for signal delivered"), "{}", shop.leader.why(id));
+    shop.signal(id, "delivred", "1").unwrap();
+    assert!(shop.leader.why(id).ends_with("; received, but not awaited: delivred"));
+    for name in ["s1", "s2", "s3", "s4", "s5", "s6"] {
+        shop.signal(id, name, "1").unwrap();
+    }
+    assert!(shop.leader.why(id).ends_with("delivred, s1, s2, s3, s4 and 2 more"), "{}", shop.leader.why(id));
+}
+
+#[test]
 fn signals_are_stored_once_whenever_they_arrive_and_gates_outlast_leaders_and_retention() {
     let mut shop = Shop::with(|settings| settings.retention.count = 10);
     let mut delayed = workflow();
