@@ -105,7 +105,8 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     {
         assert!(shown.contains(expected), "{expected:?} in {shown}");
     }
-    assert_eq!(shown.matches(":30:00.000Z (in ").count(), 5, "the next ticks: {shown}");
+    // On the day when daylight saving time skips 03:30, the tick is on the full hour.
+    assert_eq!(shown.matches("0:00.000Z (in ").count(), 5, "the next ticks: {shown}");
 
     assert_eq!(schedule(&cluster, &["pause", "nightly"]).await["changed"], true);
     let listed = cluster.cli(&["schedule", "list"]).await.stdout;
@@ -146,7 +147,9 @@ async fn a_crontab_means_what_it_means_to_cron() {
     assert_eq!((skipped[0] % DAY_MS, skipped[1] - skipped[0]), (HOUR_MS, 1), "{skipped:?}");
     assert!(skipped[2] > skipped[1] + 300 * DAY_MS, "{skipped:?}");
     // It comes twice: they run in the first, which begins at midnight by UTC.
-    let repeated = next("15,45 3 * 10 0L").await;
+    let mut repeated = next("15,45 3 * 10 0L").await;
+    // The test may run between the two ticks.
+    repeated.drain(..usize::from(repeated[0] % DAY_MS == 3 * HOUR_MS / 4));
     assert_eq!((repeated[0] % DAY_MS, repeated[1] - repeated[0]), (HOUR_MS / 4, HOUR_MS / 2), "{repeated:?}");
     assert!(repeated[2] > repeated[1] + 300 * DAY_MS, "{repeated:?}");
     // First Sundays; 1970 began with a Thursday.
