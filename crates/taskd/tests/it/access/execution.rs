@@ -325,7 +325,10 @@ async fn check_table(leader: &Path, requests: &[(&'static str, Request)]) {
         let cases = requests
             .iter()
             .flat_map(|request| tasks(role, grant).map(|task| Case::new(*request, task, role)));
-        let cases: Vec<_> = cases.flatten().collect();
+        // Release 0.3.0 has no failure callbacks.
+        let is_known =
+            |case: &Case| leader == Path::new(TASKD) || case.spec["rules"]["on_failure_kind"].is_null();
+        let cases: Vec<_> = cases.flatten().filter(is_known).collect();
         for cases in cases.chunks(CONCURRENCY) {
             join_all(cases.iter().map(|case| case.prepare(&caller))).await;
         }
