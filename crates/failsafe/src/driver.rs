@@ -61,6 +61,7 @@ struct Driver {
     vacancy: Option<(String, Instant)>,
     /// The time at which this daemon first found the roster of a restored cluster empty.
     restored_at: Option<Instant>,
+    has_assumed_restore: bool,
     sweep_at: Instant,
     backoff: Backoff,
     was_active: bool,
@@ -77,6 +78,7 @@ impl Driver {
             absent: BTreeMap::new(),
             vacancy: None,
             restored_at: None,
+            has_assumed_restore: false,
             sweep_at: options.clock.now() + SWEEP_INTERVAL,
             backoff: Backoff::new(options.identity),
             was_active: false,
@@ -231,7 +233,7 @@ impl Driver {
         absent: &BTreeSet<NodeId>,
         wants_to_promise: bool,
     ) -> Option<Roster> {
-        let (handle, now) = (self.handle.clone(), self.now());
+        let handle = self.handle.clone();
         let options = handle.options();
         let own = Entry {
             node: options.settings.node.clone(),
@@ -245,8 +247,8 @@ impl Driver {
         };
         let mut roster = found.clone();
         let vacant = found.get(&own.node).filter(|it| self.is_vacant(it, absent)).map(|it| it.node.clone());
-        let mut registration =
-            roster.register(own, self.local.former.as_ref(), &vacant.into_iter().collect());
+        let is_new = found.get(&own.node).is_none_or(|listed| listed.peer.identity != own.peer.identity);
+        let registration = roster.register(own, self.local.former.as_ref(), &vacant.into_iter().collect());
         let is_rejected = registration == Registration::Rejected;
         {
             let is_admitted = !is_rejected && roster.is_admitted(&options.settings.node);
@@ -254,13 +256,10 @@ impl Driver {
             published.awaited = if is_admitted { Vec::new() } else { found.awaited(absent) };
             published.is_rejected = is_rejected;
         }
-        if let Some(delay) = session.restore_delay.filter(|_| found.nodes.is_empty()) {
-            // The nodes of the replaced cluster keep promising until they notice the restore.
-            if now < *self.restored_at.get_or_insert(now) + delay {
-                return None;
-            }
-            registration = Registration::Succeeded(Duration::ZERO);
-            roster.nodes.iter_mut().for_each(|own| own.abstains = false);
+        if let Some(delay) = session.restore_delay.filter(|_| is_new && !is_rejected) {
+            self.may_follow_restore(found.nodes.is_empty(), delay).await.then_some(())?;
+            let own = roster.nodes.iter_mut().find(|entry| entry.node == options.settings.node)?;
+            own.abstains &= self.local.bound_for().is_zero();
         }
         match registration {
             Registration::Listed => Some(roster),
@@ -276,6 +275,23 @@ impl Driver {
                 None
             }
         }
+    }
+
+    /// Binds this node to the promises of the cluster that a restore has replaced. Returns true if it may now join the new roster.
+    async fn may_follow_restore(&mut self, is_first: bool, delay: Duration) -> bool {
+        let now = self.now();
+        // The nodes of the replaced cluster keep promising until they notice the restore.
+        if is_first && now < *self.restored_at.get_or_insert(now) + delay {
+            return false;
+        }
+        if !std::mem::replace(&mut self.has_assumed_restore, true) {
+            if is_first {
+                self.local.assume_promises(Duration::ZERO);
+            }
+            self.local.assume_restore();
+        }
+        // A node that cannot write to its disk joins once the next daemon has nothing to wait for.
+        self.store().await || self.local.bound_for().is_zero()
     }
 
     /// Returns true if this node may overwrite `namesake`, the entry with its name, as far as that node's presence is concerned.
@@ -310,11 +326,14 @@ impl Driver {
 
     /// Admits the pending nodes that every holder now has to ask. The stored copy must match `roster`.
     fn sponsor(&mut self, roster: &mut Roster) {
-        let (now, bound_until) = (self.now(), self.handle.ledger().lock().bound_until());
-        let pending = roster.nodes.iter().filter(|entry| !entry.is_admitted);
-        let pending = pending.map(|entry| (entry.node.clone(), entry.peer.identity));
-        self.sponsored =
-            pending.map(|key| (key.clone(), *self.sponsored.get(&key).unwrap_or(&bound_until))).collect();
+        let now = self.now();
+        let wait = |entry: &Entry| {
+            let key = (entry.node.clone(), entry.peer.identity);
+            let admits_at = || self.handle.ledger().lock().admits_at(Duration::from_millis(entry.promise_ms));
+            let at = self.sponsored.get(&key).copied().unwrap_or_else(admits_at);
+            (key, at)
+        };
+        self.sponsored = roster.nodes.iter().filter(|entry| !entry.is_admitted).map(wait).collect();
         for ((node, _), _) in self.sponsored.iter().filter(|(_, at)| **at <= now) {
             roster.admit(&self.handle.options().settings.node, node);
         }

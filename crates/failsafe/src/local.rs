@@ -142,6 +142,13 @@ impl Local {
         self.promise = self.promise.max(longest);
     }
 
+    /// Like [`assume_promises`](Self::assume_promises), for the attempts of a replaced cluster.
+    pub(crate) fn assume_restore(&mut self) {
+        let now = self.handle.options().clock.now();
+        self.promise = self.promise_max();
+        self.handle.ledger().lock().assume_restore(self.promise, now);
+    }
+
     /// Passes the copy of the roster to the ledger and the file. Returns true if it is on disk.
     pub(crate) async fn store(&mut self) -> bool {
         self.may_promise &= self.copy.is_some();

@@ -158,6 +158,18 @@ fn no_address_is_free_until_the_grace_after_older_or_unknown_promises() {
 }
 
 #[test]
+fn the_attempts_of_a_replaced_cluster_delay_abandonment_but_no_service_or_admission() {
+    let (mut ledger, fence) = (ledger(1), Duration::from_secs(30));
+    ledger.assume_restore(fence, at(0));
+    assert_eq!(ledger.may_give_up(&node(2), INCARNATION, at(30)), Err(Blocked::Promised(at(31))));
+    assert_eq!(ledger.claim(&web(), at(0)), Ok(at(0)));
+    assert_eq!((ledger.admits_at(fence), ledger.bound_until()), (Instant::default(), at(31)));
+    assert_eq!(ledger.admits_at(fence / 2), at(31), "a node with a shorter fence would not wait long enough");
+    assert!(ask(&mut ledger, attempts(2), 1).is_ok());
+    assert_eq!(ledger.admits_at(fence), at(32), "its own promises delay admissions");
+}
+
+#[test]
 fn a_rollback_or_another_cluster_denies_everything() {
     let mut ledger = ledger(1);
     let foreign = PromiseRequest { cluster: ClusterId::from_u128(2), ..request(&ledger, attempts(2)) };

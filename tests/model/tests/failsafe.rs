@@ -29,7 +29,7 @@ fn each_removed_rule_of_failsafe_mode_is_detected() {
         (Bug::EarlyAbstention, "attempt/abstaining", "n2#2 (abstains)"),
         (Bug::NoSuccessorWait, "attempt/forgetting", "`taskd node release n2`"),
         (Bug::NoSuccessorWait, "service/stopping", "n2#2 (withdrawn)"),
-        (Bug::NoSuccessorWait, "attempt/restoring", "restored from a backup"),
+        (Bug::NoSuccessorWait, "service/restoring", "two nodes have the address"),
         (Bug::EarlyForget, "service/forgetting", "m2 forgets n3"),
         (Bug::NoWithdrawal, "attempt/succeeding", "cannot take over without an operator"),
         (Bug::WithdrawalWithCopy, "service/stopping", "two nodes have the address"),
@@ -50,6 +50,7 @@ fn each_removed_rule_of_failsafe_mode_is_detected() {
         (Bug::EarlyResume, "service/returning", "m2 resumes the service"),
         (Bug::NoRestoreDelay, "service/restoring", "two nodes have the address"),
         (Bug::NoRestoreDelay, "attempt/restoring", "two attempts are running"),
+        (Bug::NoNewcomerWait, "attempt/restoring", "two attempts are running"),
         (Bug::IgnoredRestore, "service/restoring", "two nodes have the address"),
         (Bug::IgnoredRestore, "attempt/restoring", "two attempts are running"),
     ];

@@ -104,7 +104,8 @@ pub struct Ledger {
     assumed_attempts: Instant,
     /// The same for services. It includes the promises that were made under an older configuration.
     assumed_services: Instant,
-    bound_until: Instant,
+    /// The end of all promises, except those of a replaced cluster for attempts.
+    admits_at: Instant,
 }
 
 impl Ledger {
@@ -122,7 +123,7 @@ impl Ledger {
             given_up: BTreeMap::new(),
             assumed_attempts: Instant::default(),
             assumed_services: Instant::default(),
-            bound_until: Instant::default(),
+            admits_at: Instant::default(),
         }
     }
 
@@ -183,15 +184,29 @@ impl Ledger {
 
     /// Binds this node as if it had just promised every service, and all attempts for `longest`.
     pub fn assume_promises(&mut self, longest: Duration, now: Instant) {
-        self.assumed_attempts = self.assumed_attempts.max(now + longest + self.settings.drift);
+        let attempts = now + longest + self.settings.drift;
+        self.assumed_attempts = self.assumed_attempts.max(attempts);
         self.assumed_services = self.assumed_services.max(now + SERVICE_PROMISE);
-        self.bound_until =
-            self.bound_until.max(self.assumed_attempts).max(self.assumed_services + SERVICE_GRACE);
+        self.admits_at = self.admits_at.max(attempts).max(self.assumed_services + SERVICE_GRACE);
     }
 
-    /// Returns the time at which nothing depends on the promises that this node has made so far, including those to itself.
-    pub const fn bound_until(&self) -> Instant {
-        self.bound_until
+    /// Binds this node to the promises for attempts that the nodes of a replaced cluster may have made. Every node that joins the
+    /// roster of a restored cluster must call this, so these promises need not delay its admission.
+    pub fn assume_restore(&mut self, longest: Duration, now: Instant) {
+        self.assumed_attempts = self.assumed_attempts.max(now + longest + self.settings.drift);
+    }
+
+    /// Returns the time at which nothing depends on the promises that this node has made or assumed so far, including those to
+    /// itself.
+    pub fn bound_until(&self) -> Instant {
+        self.admits_at.max(self.assumed_attempts)
+    }
+
+    /// Returns the earliest time for admitting a pending node that this node has just added to its copy of the roster.
+    /// `longest` is the duration of promises in the pending node's entry, which release 0.3 leaves at zero.
+    pub fn admits_at(&self, longest: Duration) -> Instant {
+        // A node with a shorter fence would not wait long enough for the attempts of a replaced cluster.
+        if longest < self.settings.fence { self.bound_until() } else { self.admits_at }
     }
 
     /// Returns true if this node has made a promise that is in force, and that a holder is still renewing.

@@ -114,7 +114,7 @@ impl Ledger {
             Key::Attempts(_) => (now + duration + self.settings.drift, Duration::ZERO),
             Key::Service(_) => (now + duration, SERVICE_GRACE),
         };
-        self.bound_until = self.bound_until.max(until + aftermath);
+        self.admits_at = self.admits_at.max(until + aftermath);
         let episode = self.episode(key, now);
         episode.until = episode.until.max(until);
         duration

@@ -8,6 +8,8 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::failsafe::{PAST_THE_FENCE, Ticker, ready, reports, short_fence};
+use crate::released::release::Release;
+use crate::released::stored::coordination;
 use crate::support::{Cluster, Node, SOON, run, run_at};
 
 /// Gives a stopped node another name. It keeps its address, its configuration file and its data directory.
@@ -312,4 +314,14 @@ async fn nodes_that_find_a_restored_cluster_stop_promising() {
         assert_eq!(stored(node)["roster"], Value::Null);
         assert!(!node.status().await.unwrap()["remedy"].to_string().contains("do not stop"));
     }
+}
+
+#[tokio::test]
+async fn all_nodes_of_a_restored_cluster_are_admitted_without_waiting_for_the_fence() {
+    let release = Release::all().into_iter().find(|release| release.name() == "3").unwrap();
+    let cluster = Cluster::prepare(2, |config| config.set_quoted("tasks.fence_after", "5m")).await;
+    let (snapshot, target) = (release.path("snapshot"), coordination(&cluster));
+    let ran = run(&["snapshot", "restore", snapshot.to_str().unwrap(), "--coordination", &target]).await;
+    assert_eq!(ran.code, 0, "{ran:?}");
+    ready(&cluster.started().await, &["n1", "n2"]).await;
 }

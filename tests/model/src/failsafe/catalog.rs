@@ -322,7 +322,7 @@ fn returning(name: String, subject: Subject, size: Size) -> Scenario {
 
 /// The cluster is restored from a backup while its nodes run.
 fn restoring(name: String, subject: Subject, size: Size) -> Scenario {
-    let (members, takers) = if size == Size::Small { (1, &[1][..]) } else { (2, ALL) };
+    let (members, takers) = if size == Size::Small { (1, &[1, 2][..]) } else { (2, ALL) };
     let mut scenario = Scenario::new(name, subject, members, takers)
         .events(&[0], &[Round, Sync])
         .events(takers, &[Start, Sync])

@@ -131,10 +131,17 @@ impl Stepper<'_> {
             self.set_copy(index, NO_NODES);
             return None;
         }
+        let is_new = namesake.is_none_or(|listed| listed.identity != node.identity);
+        let follows_restore = self.world.restore_delay.is_some() && is_new;
+        if follows_restore && (is_first || !self.has(Bug::NoNewcomerWait)) {
+            let node = &mut self.world.nodes[index];
+            (node.history.restored, node.must_wait) = (Some(0), true);
+        }
         let has_succeeded = is_first || registration != Registration::Listed;
         if has_succeeded && !self.has(Bug::NoSuccessorWait) {
             let node = &mut self.world.nodes[index];
-            (node.history.assumed, node.must_wait, node.sponsored) = (Some(0), true, [None; NODES]);
+            let since = if is_first { &mut node.history.opened } else { &mut node.history.assumed };
+            (*since, node.must_wait, node.sponsored) = (Some(0), true, [None; NODES]);
         }
         if roster != found {
             let was_admitted =
@@ -147,7 +154,7 @@ impl Stepper<'_> {
                 Goal::KeepsEntryAfterRename,
             );
             own.is_admitted |= self.has(Bug::NoSponsor);
-            own.abstains &= !is_first;
+            own.abstains &= !follows_restore;
         }
         Some(roster)
     }
@@ -167,7 +174,7 @@ impl Stepper<'_> {
             let wait = match self.world.nodes[index].sponsored[name] {
                 _ if find(&roster, name).is_none_or(|row| row.is_admitted) => None,
                 _ if self.has(Bug::NoSponsorWait) => Some(0),
-                None => Some(self.bound_for(index)),
+                None => self.call(index, Call::AdmitsAfter),
                 wait => wait,
             };
             self.world.nodes[index].sponsored[name] = wait;

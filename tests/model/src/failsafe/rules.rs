@@ -44,12 +44,24 @@ pub(super) struct History {
     pub(super) promised: Option<u8>,
     /// The ticks since the latest call of [`Ledger::assume_promises`].
     pub(super) assumed: Option<u8>,
+    /// The ticks since the latest call of [`Ledger::assume_restore`].
+    pub(super) restored: Option<u8>,
+    /// The ticks since the node assumed the promises for services as the first one of a restored cluster.
+    pub(super) opened: Option<u8>,
 }
 
 impl History {
     /// Returns the history of a daemon that has just started.
     pub(super) const fn new(copy: Identities) -> Self {
-        Self { copy, standing: Standing::Unknown, has_claim: false, promised: None, assumed: None }
+        Self {
+            copy,
+            standing: Standing::Unknown,
+            has_claim: false,
+            promised: None,
+            assumed: None,
+            restored: None,
+            opened: None,
+        }
     }
 }
 
@@ -60,6 +72,7 @@ pub(super) enum Call {
     Claim,
     GiveUp,
     BoundFor,
+    AdmitsAfter,
 }
 
 /// The result of a [`Call`].
@@ -161,6 +174,7 @@ impl Rules {
                 ledger.give_up(&self.names[0], INCARNATION, &[ATTEMPT], NOW).ok().map(|()| Duration::ZERO)
             }
             Call::BoundFor => Some(ledger.bound_until().since(NOW)),
+            Call::AdmitsAfter => Some(ledger.admits_at(FENCE).since(NOW)),
         };
         let reply = Reply { ticks: span.map(|span| ticks(span, self.tick)), unasked };
         self.replies.insert(key, reply);
@@ -245,6 +259,12 @@ impl Rules {
         });
         if let Some(age) = history.assumed {
             ledger.assume_promises(FENCE, NOW - self.span(age));
+        }
+        if let Some(age) = history.restored {
+            ledger.assume_restore(FENCE, NOW - self.span(age));
+        }
+        if let Some(age) = history.opened {
+            ledger.assume_promises(Duration::ZERO, NOW - self.span(age));
         }
         if let Some(age) = history.promised {
             ledger.set_roster(Some((CLUSTER, self.peers([1; NODES]))));

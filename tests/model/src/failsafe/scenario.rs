@@ -97,6 +97,8 @@ pub enum Bug {
     RetainedTenure,
     /// The first node of a restored cluster does not wait for the earlier nodes to notice.
     NoRestoreDelay,
+    /// Only the first node of a restored cluster waits for the attempts of the replaced cluster.
+    NoNewcomerWait,
     /// A node keeps promising after it has noticed a restore.
     IgnoredRestore,
 }

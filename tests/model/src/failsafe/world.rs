@@ -249,6 +249,8 @@ impl Stepper<'_> {
             node.address = node.address.saturating_sub(1);
             node.history.promised = older(node.history.promised);
             node.history.assumed = older(node.history.assumed);
+            node.history.restored = older(node.history.restored);
+            node.history.opened = older(node.history.opened);
             node.sponsored = node.sponsored.map(|wait| wait.map(|wait| wait.saturating_sub(1)));
             // A round ends when its own promise does, because the responses can no longer extend anything.
             node.round = node.round.map(|round| Round { age: round.age + 1, ..round });

@@ -35,5 +35,5 @@ mod mixed;
 mod record;
 pub(crate) mod release;
 mod session;
-mod stored;
+pub(crate) mod stored;
 mod upgrade;
