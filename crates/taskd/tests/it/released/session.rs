@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::answers::{self, Answer, Fields, Types};
 use super::release::Release;
 use super::stored;
+use crate::failsafe::reports;
 use crate::support::node::TASKD;
 
 /// Several times what a session takes on a busy machine; below the test runner's own limit.
@@ -25,6 +26,10 @@ eventually() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; return 1
 /// Runs the release's session with the command line `program` on a cluster of `daemon`s.
 pub(crate) async fn play(release: &Release, program: &Path, daemon: &Path) -> Vec<Answer> {
     let cluster = stored::restore(release, daemon, 2).await;
+    if daemon == Path::new(TASKD) {
+        // The script expects a running cluster, but a restored one first lets the old nodes give up their virtual IPs.
+        reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [] })).await;
+    }
     let dir = cluster.dir.path().join("session");
     fs::create_dir_all(dir.join("bin")).unwrap();
     std::os::unix::fs::symlink(program, dir.join("bin/taskd")).unwrap();
