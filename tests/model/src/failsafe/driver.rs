@@ -4,7 +4,7 @@ use promises::{Registration, Standing};
 
 use super::event::NODES;
 use super::rules::{Call, Edit, NO_NODES, Row, Table};
-use super::scenario::{Bug, Goal};
+use super::scenario::{Bug, Goal, Subject};
 use super::world::{Cluster, Stepper};
 
 impl Stepper<'_> {
@@ -138,7 +138,9 @@ impl Stepper<'_> {
             (node.history.restored, node.must_wait) = (Some(0), true);
         }
         let has_succeeded = is_first || registration != Registration::Listed;
-        if has_succeeded && !self.has(Bug::NoSuccessorWait) {
+        // The wait for services is as long as the model's fence, but must not count for attempts: a real fence is much longer.
+        let is_relevant = !is_first || self.scenario.subject == Subject::Service;
+        if has_succeeded && is_relevant && !self.has(Bug::NoSuccessorWait) {
             let node = &mut self.world.nodes[index];
             let since = if is_first { &mut node.history.opened } else { &mut node.history.assumed };
             (*since, node.must_wait, node.sponsored) = (Some(0), true, [None; NODES]);
