@@ -284,7 +284,11 @@ fn reverting(name: String, subject: Subject, size: Size) -> Scenario {
         .goals(&[Goal::NewNodeTakesOver]);
     match size {
         Size::Small => scenario.faults(1, &[1], &[Revert]),
-        Size::Large => scenario.events(&[0], &[Start, Sync]).faults(2, &[0, 1], &[Revert, Crash, Expire]),
+        // Two faults can power off both admitted nodes.
+        Size::Large => scenario
+            .events(&[0], &[Start, Sync])
+            .faults(2, &[0, 1], &[Revert, Crash, Expire])
+            .goals(&[Goal::RecoversAfterRelease]),
     }
 }
 
