@@ -18,6 +18,7 @@ mod diff;
 mod files;
 mod job;
 mod keys;
+mod new_keys;
 mod quota;
 mod routes;
 mod schedule;
@@ -50,6 +51,8 @@ pub struct ClusterConfig {
     pub targets: BTreeMap<String, notify::config::Target>,
     /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
+    /// True if the text has a key that release 0.3.0 rejects whatever its value is.
+    has_new_keys: bool,
     /// The description of a service setting that requires feature level 3, if the text has one.
     pub third_level_service_feature: Option<&'static str>,
 }
@@ -82,6 +85,8 @@ impl ClusterConfig {
             (level::FOURTH, "notifications of approvals")
         } else if self.targets.values().any(notify::config::Target::has_http_extensions) {
             (level::FOURTH, "the keys body, headers, proxy and user of HTTP notification targets")
+        } else if self.has_new_keys {
+            (level::FOURTH, new_keys::DESCRIPTION)
         } else if !self.workload.jobs.is_empty() {
             (level::THIRD, level::JOBS_ARE)
         } else if !self.targets.is_empty() {
@@ -124,6 +129,7 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
             workload: Workload { schedules, quotas, jobs, routes },
             targets,
             has_new_spellings,
+            has_new_keys: new_keys::are_present(root),
             third_level_service_feature: vip::config::third_level_feature(root),
         }
     })

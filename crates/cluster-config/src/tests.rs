@@ -87,6 +87,24 @@ fn spellings_that_an_older_leader_rejects_need_a_higher_level() {
 }
 
 #[test]
+fn new_keys_need_the_fourth_level_even_with_their_default_values() {
+    let in_job = |key| format!("[job.j]\nstep.a.command = ['x']\n{key}");
+    let texts = [
+        in_job("workspace = false"),
+        in_job("node_by_node = false"),
+        in_job("defaults.workflow = false"),
+        in_job("step.a.workflow = false"),
+        in_job("step.a.allow_failure = false"),
+        in_job("step.a.allow_failure = []"),
+        "[schedule.s]\ncron = '@daily'\ncommand = ['x']\nworkflow = false".to_owned(),
+    ];
+    for text in texts {
+        assert_eq!(good(&text).workload_level().0, level::FOURTH, "{text}");
+    }
+    assert_eq!(good(&in_job("")).workload_level().0, level::THIRD);
+}
+
+#[test]
 fn new_keys_of_webhooks_need_the_fourth_level() {
     let level = |key| good(&format!("[notify.a]\nwebhook.secret = 'a'\n{key}")).workload_level().0;
     let keys = ["body = '1'", "headers.a = 'b'", "proxy = 'http://a'", "user = 'a'\npassword.secret = 'a'"];
