@@ -282,6 +282,13 @@ pub(crate) async fn restore(release: &Release, program: &Path, nodes: usize) -> 
         config.set("coordination.session_timeout", "\"6s\"");
     });
     let mut cluster = cluster.await;
+    // The answers of a release were recorded without the archive, whose loss it did not notice.
+    if release.has_archive() && program == Path::new(TASKD) {
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(release.path("data.tar.gz")).arg("-C").arg(cluster.dir.path());
+        tar.args(["--no-same-owner", "--strip-components=1", "data/archive"]);
+        assert!(tar.status().unwrap().success(), "{tar:?}");
+    }
     let snapshot = release.path("snapshot");
     let coordination = coordination(&cluster);
     let restore = ["snapshot", "restore", snapshot.to_str().unwrap(), "--coordination", &coordination];
