@@ -15,7 +15,8 @@ use task_store::{Owner, Schedule, Task};
 use super::Engine;
 use super::locks::{concurrency_key, is_reboot, limited_job, lock_key};
 
-/// The prefix of the entries that mark removed schedules of the cluster configuration. Older leaders ignore them.
+/// The prefix of the entries that mark removed schedules of the cluster configuration. Release 0.3 ignores them, and earlier
+/// releases cannot read any entry.
 const REMOVED: &str = "removed ";
 
 /// The number of such entries beyond which those without unfinished runs are deleted.
@@ -116,7 +117,7 @@ impl Engine {
         self.track_removal(lock_key(name));
         let entry = format!("{REMOVED}{name}");
         self.db.remove_entry(Owner::Jobs, &entry);
-        if !configured {
+        if !configured || !self.has_level(proto::level::THIRD) {
             return;
         }
         let marked = || self.db.entry_names(Owner::Jobs).filter_map(|it| it.strip_prefix(REMOVED));

@@ -83,10 +83,9 @@ impl Leader {
                 &[("node", &format!("n{index}")), ("role", if index < 2 { "db" } else { "web" })],
             )
         }));
-        let levels = Arc::new(Levels { cluster: level::THIRD, members: Vec::new() });
-        cluster.core.engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
         cluster.core.engine.internals().settings.payload_inline_max = 4_096;
         let mut leader = Self { cluster, log: BTreeMap::new(), room: u64::MAX, written: 0 };
+        leader.set_level(level::THIRD);
         leader.configure(workload);
         leader
     }
@@ -94,10 +93,14 @@ impl Leader {
     /// Like [`new`](Self::new), at feature level 4 and with a leader that knows its nodes.
     pub(super) fn at_fourth_level(workload: Workload) -> Self {
         let mut leader = Self::new(workload);
-        let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
-        leader.core().engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
+        leader.set_level(level::FOURTH);
         leader.pass(2_000);
         leader
+    }
+
+    pub(super) fn set_level(&mut self, cluster: u32) {
+        let levels = Arc::new(Levels { cluster, members: Vec::new() });
+        self.core().engine.internals().settings.levels = tokio::sync::watch::channel(levels).1;
     }
 
     pub(super) fn with_steps(steps: Vec<JobStep>) -> Self {

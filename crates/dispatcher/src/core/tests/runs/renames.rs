@@ -5,6 +5,7 @@ use proto::job::Job;
 use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{AttemptEnd, TaskSpec, TaskState};
 use proto::{ScheduleId, TaskId};
+use task_store::Owner;
 
 use crate::core::Configuration;
 
@@ -167,6 +168,17 @@ fn only_a_configured_schedule_delays_the_configured_schedules_of_another_owner()
         leader.fail_over();
         leader.pass(11_000);
         assert_eq!(running(&leader).len(), if was_configured { 1 } else { 2 });
+    }
+}
+
+#[test]
+fn the_removal_of_a_schedule_writes_no_entry_that_release_2_would_reject() {
+    for (level, expected) in [(2, 0), (3, 1)] {
+        let mut leader = Leader::new(Workload::default());
+        leader.set_level(level);
+        leader.configure(schedules(&["s"], Overlap::Forbid));
+        leader.configure(Workload::default());
+        assert_eq!(leader.core().db().entry_names(Owner::Jobs).count(), expected);
     }
 }
 
