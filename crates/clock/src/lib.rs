@@ -7,6 +7,7 @@
 //! Waiting is done with `tokio::time`; *deciding whether something is still allowed* is done with a [`Clock`].
 
 mod alarm;
+mod backoff;
 mod log_limiter;
 
 use std::fmt::Debug;
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use alarm::Alarm;
+pub use backoff::{Backoff, Jitter};
 pub use log_limiter::LogLimiter;
 
 /// A point on one machine's boot-time clock: nanoseconds since its boot, suspend included.
