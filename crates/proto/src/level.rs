@@ -16,6 +16,7 @@
 //! | 2 | 0.2.0 |
 //! | 3 | 0.3.0 |
 //! | 4 | 0.4.0 |
+//! | 5 | 0.5.0 |
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,9 @@ pub const THIRD: u32 = 3;
 
 /// The level of release 0.4.0, which all of its features share.
 pub const FOURTH: u32 = 4;
+
+/// The level of release 0.5.0, which all of its features share.
+pub const FIFTH: u32 = 5;
 
 /// Lowest level at which tasks can name a command to run after their failure
 /// ([`Rules::on_failure`](crate::task::Rules::on_failure)).
