@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 import select
 import ssl
 import time
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
+from ._backoff import Backoff
 from ._endpoints import Endpoint, Settings
 from ._errors import RequestError
 from ._http import Connection, Response
 from ._transport import Request, Transport
 
-# A node that has not responded in this time is skipped.
+# A node that has not responded in this time is skipped. The time doubles whenever all nodes have exceeded it,
+# because a timeout closes the connection, and makes a slow node repeat its work.
 _RESPONSE_SECONDS_MAX = 5.0
 
 # Large requests get additional time, as if they were sent at this rate.
@@ -30,7 +31,7 @@ _TRY_SECONDS_MIN = 1.0
 # Nodes close connections that have been idle for 75 s.
 _IDLE_SECONDS_MAX = 60.0
 
-# Bounds the idle connections, and the concurrent requests of one event loop other than waits.
+# Bounds the idle connections to one node, and the concurrent requests of one event loop other than waits.
 _CONNECTIONS_MAX = 32
 
 
@@ -49,7 +50,7 @@ class Client(Transport):
         self._endpoints: list[Endpoint] = []
         self._preferred = 0
         self._pid = os.getpid()
-        self._idle: list[Connection] = []
+        self._idle: dict[Endpoint, list[Connection]] = {}
         self._limits: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
 
     @property
@@ -111,36 +112,36 @@ class Client(Transport):
         self.settings, self._endpoints = settings, []
 
     def discard_idle(self) -> None:
-        self._idle = []
+        self._idle = {}
 
     def _endpoint(self) -> Endpoint:
         endpoints = self._endpoints
         if not endpoints:
             endpoints = self._endpoints = self.settings.endpoints()
+            self.discard_idle()
         return endpoints[self._preferred % len(endpoints)]
 
     def _take(self, endpoint: Endpoint) -> Connection | None:
         pid = os.getpid()
         if pid != self._pid:
             # The parent process still uses the inherited connections.
-            self._idle, self._limits = [], {}
+            self._idle, self._limits = {}, {}
             self._pid = pid
+        idle = self._idle.get(endpoint, [])
         while True:
             try:
-                connection = self._idle.pop()
+                connection = idle.pop()
             except IndexError:
                 return None
-            if (
-                connection.endpoint is endpoint
-                and time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX
-            ):
+            if time.monotonic() - connection.idle_since < _IDLE_SECONDS_MAX:
                 return connection
             connection.close()
 
     def _release(self, connection: Connection, response: Response | None) -> None:
-        if response and connection.reusable and len(self._idle) < _CONNECTIONS_MAX:
+        idle = self._idle.setdefault(connection.endpoint, [])
+        if response and connection.reusable and len(idle) < _CONNECTIONS_MAX:
             connection.idle_since = time.monotonic()
-            self._idle.append(connection)
+            idle.append(connection)
         else:
             connection.close()
 
@@ -200,12 +201,14 @@ class _Tries:
         self._request = request
         self._start = time.monotonic()
         self._end = request.deadline or self._start + request.wait + client.timeout
-        self._failures = 0
+        self._failures = self._timeouts = 0
+        self._response_seconds = _RESPONSE_SECONDS_MAX
+        self._backoff = Backoff(0.05, 1.0)
 
     def deadline(self) -> float:
         """Returns the deadline of a try that starts now."""
         now, request = time.monotonic(), self._request
-        allowed = request.wait + _RESPONSE_SECONDS_MAX + len(request.body) / _BYTES_PER_SECOND_MIN
+        allowed = request.wait + self._response_seconds + len(request.body) / _BYTES_PER_SECOND_MIN
         return now + min(allowed, max(self._end - now, 0) + _TRY_SECONDS_MIN)
 
     def evaluate(
@@ -220,7 +223,7 @@ class _Tries:
             else:
                 incomplete = self._request.incomplete
                 if incomplete and incomplete(body) and time.monotonic() < self._end:
-                    return self._backoff(endpoint)
+                    return self._next_try(endpoint)
                 return body
         if self._request.once:
             if not isinstance(outcome, Response) or outcome.is_transient():
@@ -244,19 +247,19 @@ class _Tries:
                 f"(retried for {time.monotonic() - self._start:.1f} s). Is the node running? "
                 "Check TASKD_URL, or run `taskd-worker dev` in the project directory"
             ) from outcome
-        return self._backoff(endpoint)
+        return self._next_try(endpoint, connection is not None and isinstance(outcome, TimeoutError))
 
-    def _backoff(self, endpoint: Endpoint) -> float:
+    def _next_try(self, endpoint: Endpoint, is_late: bool = False) -> float:
+        """Switches to the next node, and returns the delay before trying it."""
+        nodes = self._client.skip(endpoint)
         self._failures += 1
-        rounds, position = divmod(self._failures, self._client.skip(endpoint))
-        if position:
+        self._timeouts += is_late
+        if self._timeouts >= nodes:
+            self._timeouts = 0
+            self._response_seconds *= 2
+        if self._failures % nodes:
             return 0
-        delay = min(0.025 * 2.0 ** min(rounds, 6), 1.0) * (1 - _jitter.random() / 2)
-        return max(min(delay, self._end - time.monotonic()), 0)
-
-
-# Unlike the global generator, this one has no state that an application seeds or that `fork` copies.
-_jitter = random.SystemRandom()
+        return max(min(self._backoff.next_delay(), self._end - time.monotonic()), 0)
 
 
 def _connect(endpoint: Endpoint, deadline: float) -> Connection:

@@ -74,18 +74,19 @@ export class Connection {
     const start = performance.now();
     let deadline = start + timeoutMs;
     let previous: RequestError | undefined;
+    let responseMs = Math.max(RESPONSE_TIMEOUT_MS, timeoutMs / 3);
+    let timeouts = 0;
     for (let failures = 1; ; failures++) {
       const sent = performance.now();
       try {
-        return await this.send<T>(
-          request,
-          Math.min(deadline - sent, Math.max(RESPONSE_TIMEOUT_MS, timeoutMs / 3)),
-        );
+        return await this.send<T>(request, Math.min(deadline - sent, responseMs));
       } catch (error) {
         if (!(error instanceof RequestError && isTransient(error)) || signal?.aborted) throw error;
         const now = performance.now();
         // The time for which the node was asked to hold the request is not part of the timeout.
         deadline += Math.min(now - sent, waitMs);
+        // A timeout closes the connection and makes a slow node repeat its work, so nodes get more time if all of them are slow.
+        if (error instanceof NoResponse && ++timeouts % this.#endpoints.length === 0) responseMs *= 2;
         const pauseMs = failures < this.#endpoints.length ? 0 : backoffMs(failures, 25, 1000);
         if (now + pauseMs + TRY_MS_MIN >= deadline) throw finalError(error, previous, now - start);
         previous = error;

@@ -5,6 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { unknownTask } from "../backend.js";
 import { detached } from "../context.js";
 import type { TaskResult } from "../protocol.js";
+import { backoffMs } from "../time.js";
 import type { Caller } from "./connection.js";
 
 /** The protocol's limits. */
@@ -16,6 +17,8 @@ const POLLS_MAX = 4;
 const FULL_WAIT_MS = 1000;
 /** A request is replaced by a larger one only after this time, because aborting it closes its connection. */
 const REPLACE_AFTER_MS = 20;
+/** While no request completes, the interval between replacements grows to this, so that a slow node gets few new connections. */
+const REPLACE_INTERVAL_MS_MAX = 250;
 
 type Listener = (outcome: TaskResult | Error) => void;
 
@@ -33,6 +36,8 @@ export class Waiter {
   readonly #polls = new Set<Poll>();
   #isScheduled = false;
   #retry: NodeJS.Timeout | undefined;
+  /** The number of requests that were replaced since one completed, and the earliest time of the next replacement. */
+  #replaced = { count: 0, nextAt: 0 };
 
   constructor(connection: Caller) {
     this.#connection = connection;
@@ -83,16 +88,18 @@ export class Waiter {
     clearTimeout(this.#retry);
     while (this.#unpolled.size > 0) {
       if (this.#polls.size >= POLLS_MAX) {
-        const cutoff = performance.now() - REPLACE_AFTER_MS;
+        const now = performance.now();
         const partial = [...this.#polls]
           .filter(({ ids }) => ids.size < IDS_MAX)
           .sort((a, b) => a.ids.size - b.ids.size);
-        const smallest = partial.find(({ started }) => started <= cutoff);
-        if (!smallest) {
+        const smallest = partial.find(({ started }) => started <= now - REPLACE_AFTER_MS);
+        if (!smallest || now < this.#replaced.nextAt) {
           if (partial.length > 0) this.#retry = setTimeout(() => this.#flush(), REPLACE_AFTER_MS);
           return;
         }
         this.#end(smallest).abort();
+        const intervalMs = backoffMs(++this.#replaced.count, REPLACE_AFTER_MS, REPLACE_INTERVAL_MS_MAX);
+        this.#replaced.nextAt = now + intervalMs;
       }
       const ids = new Set<string>();
       for (const id of this.#unpolled) {
@@ -113,6 +120,7 @@ export class Waiter {
         ids.size === IDS_MAX ? FULL_WAIT_MS : WAIT_MS_MAX,
         controller.signal,
       );
+      this.#replaced = { count: 0, nextAt: 0 };
       for (const outcome of outcomes) this.#notify(poll, outcome.id, outcome);
       // Letting results accumulate avoids sending hundreds of IDs again for every single result.
       if (ids.size >= 100) await sleep(ids.size / 50);

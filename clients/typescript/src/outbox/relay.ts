@@ -8,6 +8,7 @@ import { Connection } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
 import { clip } from "../json.js";
+import { backoffMs } from "../time.js";
 import { DatabaseError } from "./database.js";
 import { BATCH_BYTES_MAX, Delivery, type Log, type Rejection } from "./delivery.js";
 import { type Cancelling, CHUNK_ROWS, KEEP_MS, type State, type Table } from "./table.js";
@@ -68,7 +69,8 @@ export class Relay {
   #session = randomUUID().replaceAll("-", "");
   #seq = 0;
   #isActive = false;
-  #isIsolated = false;
+  /** The number of consecutive steps that could not reach the cluster. */
+  #isolatedSteps = 0;
   #hasConnected = false;
   /** The cancelling rows for which the cluster named no task, each with the reason if it may have one. */
   #missing = new Map<string, string | null>();
@@ -110,8 +112,8 @@ export class Relay {
   async #step(): Promise<number> {
     let pauseMs: number;
     try {
-      if (this.#isIsolated) await this.#sync([]);
-      this.#isIsolated = false;
+      if (this.#isolatedSteps > 0) await this.#sync([]);
+      this.#isolatedSteps = 0;
       await this.#holdLease();
       pauseMs = await this.#round();
       if (this.#error) this.#write("info", "the outbox relay has recovered");
@@ -136,9 +138,9 @@ export class Relay {
       // Another relay may be able to reach the cluster.
       if (this.#isActive) await this.#release();
       this.#isActive = false;
-      this.#isIsolated = true;
       this.#table.database.disconnect();
-      return REPORT_MS;
+      // During an outage, every relay of a fleet becomes isolated in turn.
+      return backoffMs(++this.#isolatedSteps, REPORT_MS, 2 * REPORT_MS);
     }
     // Another relay may have the missing grant.
     if ([...this.#queues.values()].some(({ rejection }) => rejection?.isDenied)) await this.#release();

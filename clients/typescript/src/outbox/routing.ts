@@ -7,6 +7,7 @@ import { Connection, isTransient, type Request } from "../client/connection.js";
 import type { Settings } from "../client/settings.js";
 import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
+import { backoffMs } from "../time.js";
 import { Delivery } from "./delivery.js";
 import { type Found, isPending, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
 
@@ -69,7 +70,7 @@ export class Router {
     const delivery = new Delivery(this.#table, this.#cluster, (level, message) => {
       if (level !== "info") console.warn(message);
     });
-    for (let pauseMs = POLL_MS_MIN; ; pauseMs = Math.min(2 * pauseMs, QUICK_MS)) {
+    for (let failures = 1; ; failures++) {
       const { message, isDenied } = await delivery.deliver([id]).then(
         ({ rejections }) => [...rejections.values()][0] ?? { message: "its row is locked", isDenied: false },
         (error: unknown) => {
@@ -79,6 +80,7 @@ export class Router {
       );
       const [row] = await this.#find([id], true);
       if (row && !isPending(row)) return row;
+      const pauseMs = backoffMs(failures, POLL_MS_MIN, QUICK_MS);
       if (isDenied || performance.now() + pauseMs >= deadline) {
         const status = isDenied ? 403 : 503;
         throw new RequestError(`cannot signal task ${id}, which is still in the outbox: ${message}`, status);

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from .. import _json
+from .._backoff import Backoff
 from .._client import Client
 from .._endpoints import Settings
 from .._errors import RequestError
@@ -71,6 +72,8 @@ class Relay:
         # The time until which each kind is not submitted early.
         self._crowded: dict[str, float] = {}
         self._checks: int | None = None
+        # During an outage, every relay of a fleet becomes isolated in turn.
+        self._reconnection = Backoff(_REPORT_SECONDS, 2 * _REPORT_SECONDS)
         self._standby_seconds = _STANDBY_SECONDS_MIN
         self._report: dict[str, Any] = {"lag_ms": 0, "invalid": 0}
         self._error: str | None = None
@@ -97,6 +100,7 @@ class Relay:
             if self._is_isolated:
                 self._sync([])
                 self._is_isolated = False
+                self._reconnection.reset()
             self._hold_lease()
             pause = self._round()
             if self._error:
@@ -122,7 +126,7 @@ class Relay:
                 self._release()
             self._is_active, self._is_isolated = False, True
             self._table.database.disconnect()
-            return _REPORT_SECONDS
+            return self._reconnection.next_delay()
         if any(rejection.is_denied for rejection in self._rejections.values()):
             # Another relay may have the missing grant.
             self._release()

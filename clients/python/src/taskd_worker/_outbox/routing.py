@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from .. import _json
+from .._backoff import Backoff
 from .._errors import RequestError
 from .._transport import Request, Transport, adrive, drive
 from .database import TIMEOUT_SECONDS, Row
@@ -108,7 +109,8 @@ class Router(Transport):
     def _deliver(self, row: Row) -> _Route[Row]:
         """Submits a row, with retries like a request. Returns the row when it is no longer pending."""
         id, deadline = row["id"], time.monotonic() + self._client.timeout
-        delivery, pause = Delivery(self._table, self._client), _POLL_SECONDS_MIN
+        delivery = Delivery(self._table, self._client)
+        backoff = Backoff(_POLL_SECONDS_MIN, _QUICK_SECONDS)
         while True:
             try:
                 _, rejections = yield partial(delivery.deliver, [id])
@@ -120,11 +122,11 @@ class Router(Transport):
             row = (yield from self._find([id], True, deadline)).get(id, row)
             if row["state"] not in PENDING:
                 return row
+            pause = backoff.next_delay()
             if is_denied or time.monotonic() + pause >= deadline:
                 message = f"cannot signal task {id}, which is still in the outbox: {reason}"
                 raise RequestError(message, 403 if is_denied else 503)
             yield pause
-            pause = min(2 * pause, _QUICK_SECONDS)
 
     def _wait(self, request: Request) -> _Route[Any]:
         ids = json.loads(request.body)["ids"]

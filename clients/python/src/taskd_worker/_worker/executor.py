@@ -20,6 +20,7 @@ from typing import Any
 
 from .. import _execution
 from .._app import App
+from .._backoff import Backoff
 from .._context import Context
 from .._errors import RequestError
 from .._execution import End
@@ -168,12 +169,12 @@ class Executor(ABC):
 
     def _wait_while(self, condition: Callable[[], object], seconds: float = math.inf) -> bool:
         """Returns false if the condition is still true after `seconds`."""
-        deadline, pause = time.monotonic() + seconds, _POLL_SECONDS_MIN
+        deadline = time.monotonic() + seconds
+        backoff = Backoff(_POLL_SECONDS_MIN, _POLL_SECONDS_MAX)
         while condition():
             if time.monotonic() >= deadline:
                 return False
-            self._sleep(pause)
-            pause = min(2 * pause, _POLL_SECONDS_MAX)
+            self._sleep(backoff.next_delay())
         return True
 
     def _end(self, work: Work, end: End) -> list[Message]:

@@ -5,16 +5,17 @@ from __future__ import annotations
 import functools
 import math
 import queue
-import random
 import selectors
 import socket
 import threading
 from collections.abc import Callable, Sequence
 
+from .._backoff import Backoff
 from .._endpoints import Endpoint
 from .._http import Connection, Response
 
-# One connection waits for work, and another one interrupts it. The third covers a late 409.
+# One connection waits for work, and another one interrupts it. The third covers a late 409. This
+# bound applies to each node.
 _IDLE_MAX = 3
 
 # Bounds the superseded requests whose responses are still outstanding.
@@ -53,26 +54,29 @@ class Link:
         self._connect_deadline = math.inf
         self._connecting = 0
         self._failures = 0
+        self._backoff = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
         self._retry_at = 0.0
 
     def prepare(self, now: float) -> bool:
         """Returns true if `send` can be called. Otherwise, connects in the background."""
         if now < self._retry_at:
             return False
-        if not self._idle and self._connect_deadline == math.inf:
+        is_ready = bool(self._idle_to(self._endpoints[0]))
+        if not is_ready and self._connect_deadline == math.inf:
             self._connect_number += 1
             self._connect_deadline = now + self.timeout
             if self._connecting < _CONNECTING_MAX:
                 self._connecting += 1
                 arguments = (self._connect_number, self._endpoints[0])
                 threading.Thread(target=self._connect, args=arguments, name="connect", daemon=True).start()
-        return bool(self._idle)
+        return is_ready
 
     def send(self, path: str, body: bytes, wait: float, now: float) -> None:
         """Sends a request, which supersedes the current one."""
         if len(self._deadlines) > _SUPERSEDED_MAX:
             self._close(next(iter(self._deadlines)))
-        connection = self._current = self._idle.pop()
+        connection = self._current = self._idle_to(self._endpoints[0])[-1]
+        self._idle.remove(connection)
         self._deadlines[connection] = now + wait + self.timeout
         connection.send("POST", path, body)
         if connection.wants_write:
@@ -80,19 +84,20 @@ class Link:
 
     def succeeded(self) -> None:
         self._failures = 0
+        self._backoff.reset()
 
-    def back_off(self, now: float) -> None:
-        """Delays the next request, and sends it to the next node on a new connection."""
-        self._endpoints.append(self._endpoints.pop(0))
-        for connection in self._idle[:]:
-            self._close(connection)
+    def back_off(self, now: float, status: int | None) -> None:
+        """Delays the next request after a failure, and sends it to the next node."""
+        failed = self._endpoints.pop(0)
+        self._endpoints.append(failed)
+        # A response proves that the connection works. However, a single address may be a load balancer, at
+        # which only a new connection leads away from a node that has lost the leader.
+        if status is None or (status >= 500 and len(self._endpoints) == 1):
+            for connection in self._idle_to(failed):
+                self._close(connection)
         self._failures += 1
-        rounds, position = divmod(self._failures, len(self._endpoints))
-        if not position:
-            delay = min(
-                _BACKOFF_SECONDS_MIN * 2.0 ** min(rounds - 1, 8), _BACKOFF_SECONDS_MAX, self.timeout / 4
-            )
-            self._retry_at = now + delay * random.uniform(0.5, 1)
+        if not self._failures % len(self._endpoints):
+            self._retry_at = now + self._backoff.next_delay(self.timeout / 4)
 
     def advance(self, now: float) -> None:
         """Accepts new connections and enforces timeouts."""
@@ -105,7 +110,7 @@ class Link:
             if isinstance(result, OSError):
                 if is_wanted:
                     self._fail_to_connect(endpoint, result)
-            elif endpoint is self._endpoints[0] and len(self._idle) < _IDLE_MAX:
+            elif len(self._idle_to(endpoint)) < _IDLE_MAX:
                 connection = Connection(endpoint, result)
                 callback = functools.partial(self._on_event, connection)
                 self._selector.register(result, selectors.EVENT_READ, callback)
@@ -126,6 +131,9 @@ class Link:
     def close(self) -> None:
         for connection in [*self._idle, *self._deadlines]:
             self._close(connection)
+
+    def _idle_to(self, endpoint: Endpoint) -> list[Connection]:
+        return [connection for connection in self._idle if connection.endpoint is endpoint]
 
     def _connect(self, number: int, endpoint: Endpoint) -> None:
         try:
@@ -154,7 +162,7 @@ class Link:
         if response is None:
             return
         is_current = connection is self._current
-        if connection.reusable and connection.endpoint is self._endpoints[0] and len(self._idle) < _IDLE_MAX:
+        if connection.reusable and len(self._idle_to(connection.endpoint)) < _IDLE_MAX:
             del self._deadlines[connection]
             self._idle.append(connection)
         else:

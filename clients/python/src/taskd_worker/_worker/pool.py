@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from .._backoff import Backoff
 from .channel import Incident, Key, Message
 from .guard import CLOCK_CHECK_SECONDS, clock
 from .logs import log
@@ -67,7 +68,7 @@ class Pool:
         self._config = config
         self._forward = on_message
         self._on_exit = on_exit
-        self._delay = dict.fromkeys(Role, 0.0)
+        self._backoffs = {role: Backoff(_RESTART_SECONDS_MIN, _RESTART_SECONDS_MAX) for role in Role}
         self._start_at = dict.fromkeys(Role, 0.0)
         self._check_at = 0.0
         self._replacing = True
@@ -329,11 +330,10 @@ class Pool:
         if not process.has_started and not process.exiting and self._is_needed_for_fresh(process):
             self._note_failed_start(now)
         if process.served or now >= process.started_at + _STABLE_SECONDS:
-            self._delay[process.role] = 0
+            self._backoffs[process.role].reset()
         elif not process.exiting:
             self._back_off(process.role, now)
         self._on_exit(process, describe_exit(code))
 
     def _back_off(self, role: Role, now: float) -> None:
-        self._delay[role] = min(max(2 * self._delay[role], _RESTART_SECONDS_MIN), _RESTART_SECONDS_MAX)
-        self._start_at[role] = now + self._delay[role]
+        self._start_at[role] = now + self._backoffs[role].next_delay()

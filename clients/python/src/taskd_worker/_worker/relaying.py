@@ -13,6 +13,7 @@ import time
 from contextlib import suppress
 from typing import Any
 
+from .._backoff import Backoff
 from .._outbox.relay import Relay
 from . import loading
 from .guard import clock
@@ -34,7 +35,8 @@ class RelayProcess:
         self.is_wanted = False
         self._arguments = json.dumps([config, name])
         self._process: subprocess.Popen[bytes] | None = None
-        self._start_at = self._delay = 0.0
+        self._start_at = 0.0
+        self._backoff = Backoff(_RESTART_SECONDS_MIN, _RESTART_SECONDS_MAX)
         self._kill_at = math.inf
 
     def advance(self, now: float) -> None:
@@ -72,12 +74,11 @@ class RelayProcess:
             self._process.kill()
 
     def _back_off(self, cause: str) -> None:
-        is_stable = clock() - self._start_at > _RESTART_SECONDS_MAX
-        self._delay = min(
-            max(0 if is_stable else 2 * self._delay, _RESTART_SECONDS_MIN), _RESTART_SECONDS_MAX
-        )
-        self._start_at = clock() + self._delay
-        log.error("the outbox relay %s; restarting it in %g s", cause, self._delay)
+        if clock() - self._start_at > _RESTART_SECONDS_MAX:
+            self._backoff.reset()
+        delay = self._backoff.next_delay()
+        self._start_at = clock() + delay
+        log.error("the outbox relay %s; restarting it in %.1f s", cause, delay)
 
 
 def run(config: dict[str, Any], name: str, stops: list[object]) -> None:

@@ -17,6 +17,8 @@ _ENTRIES_MAX = 256
 _ENDS_BYTES_MAX = 2 * 1024 * 1024
 _WAIT_SECONDS_MAX = 2.0
 
+_RESPONSE_SECONDS_MAX = 5.0
+
 # Handlers are killed this long before the lease expires, or a tenth of the lease if that is less.
 _MARGIN_SECONDS_MAX = 1.0
 
@@ -126,6 +128,14 @@ class Session:
         if self._state() != self._confirmed:
             due = 0
         return max(due, self._linger_until) if self._fresh else due
+
+    def timeout(self, now: float) -> float:
+        """Returns the time allowed for a connection or a response, in addition to a request's own wait."""
+        # A lease that protects attempts must allow for several tries. Otherwise, a timeout would only cost a
+        # slow node another connection.
+        if (self.held or self.ends) and now < self.lease_end:
+            return min(_RESPONSE_SECONDS_MAX, max(self.lease / 4, 0.5))
+        return _RESPONSE_SECONDS_MAX
 
     def request(self, now: float) -> tuple[bytes, float]:
         """Returns the body of the next request, and the time for which it may wait."""

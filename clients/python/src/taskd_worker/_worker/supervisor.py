@@ -39,8 +39,6 @@ _HOOK_SECONDS = 10.0
 # A service manager and a wrapper that forwards signals can both deliver the same request to stop.
 _REPEATED_SIGNAL_SECONDS = 0.2
 
-_RESPONSE_SECONDS_MAX = 5.0
-
 # A shorter outage, such as one closed connection, is logged only at debug level.
 _QUIET_OUTAGE_SECONDS = 1.0
 _OUTAGE_LOG_SECONDS = 60.0
@@ -125,6 +123,7 @@ class Supervisor:
         if link := self._link:
             link.advance(now)
             session.slots = self._pool.slots()
+            link.timeout = session.timeout(now)
             if (due := session.due()) > now:
                 deadline = min(deadline, due)
             elif link.prepare(now):
@@ -245,8 +244,6 @@ class Supervisor:
             self._attempts.stop(key, "cancelled", now)
         self._attempts.start(update.starts, now)
         self._link.succeeded()
-        # A lease must allow for several tries.
-        self._link.timeout = min(_RESPONSE_SECONDS_MAX, max(session.lease / 4, 0.5))
         if is_first:
             kinds = ", ".join([*session.kinds[:16], *["..."] * (len(session.kinds) > 16)])
             log.info("worker %s is connected to %s and runs %s", response.get("worker"), endpoint.url, kinds)
@@ -268,7 +265,7 @@ class Supervisor:
             message = f"cannot reach {endpoint.url}: {outcome}"
             is_permanent = isinstance(outcome, ssl.SSLCertVerificationError)
         self._session.failed(now, isinstance(outcome, TimeoutError) or status in (408, 504), status == 413)
-        self._link.back_off(now)
+        self._link.back_off(now, status)
         if is_permanent and not self._session.lease:
             self._fail(message)
         elif now >= self._warn_at:
