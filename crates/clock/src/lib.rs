@@ -9,6 +9,7 @@
 mod alarm;
 mod backoff;
 mod log_limiter;
+mod token_bucket;
 
 use std::fmt::Debug;
 use std::ops::{Add, Sub};
@@ -19,6 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use alarm::Alarm;
 pub use backoff::{Backoff, Jitter};
 pub use log_limiter::LogLimiter;
+pub use token_bucket::TokenBucket;
 
 /// A point on one machine's boot-time clock: nanoseconds since its boot, suspend included.
 ///

@@ -48,8 +48,8 @@ pub trait Runners: Send + Sync + fmt::Debug {
         address: &str,
     ) -> BoxFuture<'static, Result<RunnerRpcClient, ConnectError>>;
 
-    /// Discards a pooled connection to `address` after a failed call. A stalled connection may take minutes to recover or fail.
-    fn disconnect(&self, _address: &str) {}
+    /// Reports a failed call, so that a pool can replace its connection to `address` if that is stuck.
+    fn call_failed(&self, _address: &str) {}
 }
 
 /// Open connections to runners, by node.
@@ -88,11 +88,11 @@ impl Clients {
         Ok(client)
     }
 
-    /// Drops the connection to a node after a failure, so that the next call connects again.
+    /// Drops a node's client after a failure. The next call obtains one again, which may use the same connection.
     pub(crate) fn drop_client(&self, node: &NodeId) {
         let dropped = self.up.lock().remove(node);
         if let Some((address, _)) = dropped {
-            self.runners.disconnect(&address);
+            self.runners.call_failed(&address);
         }
     }
 

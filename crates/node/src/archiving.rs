@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use archive::{Location, S3Settings};
 use audit::Audit;
-use client::net::Peers;
+use client::net::{Peers, forget_if_silent};
 use futures::future::BoxFuture;
 use node_config::EffectiveArchive;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::archive::{ArchiveStatus, Backlog, Batch, BatchId, Gap, Identity, OutputBacklog, OutputPiece};
 use proto::audit::AuditEntry;
+use proto::hello::Service;
 use proto::{AttemptId, ClusterId, NodeId, TaskId};
 use runner::OutputCalls as _;
 
@@ -111,7 +112,7 @@ impl archive::Sources for Sources {
                 client.status(tarpc::context::current(), Via::Peer).await.ok()?.ok()
             });
             let Ok(Some(status)) = tokio::time::timeout(LEADER_TIMEOUT, request).await else {
-                self.peers.forget(&leader.address);
+                forget_if_silent(&self.peers, Service::Api, &leader.address);
                 return None;
             };
             Some(status.archive.map(|archive| *archive).unwrap_or_default())

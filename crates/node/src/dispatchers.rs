@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use client::net::Peers;
+use client::net::{Peers, forget_if_silent};
 use coord::Term;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::NodeId;
+use proto::hello::Service;
 use proto::runner::{RunnerRpc, RunnerRpcClient};
 use tarpc::server::{BaseChannel, Channel};
 use tokio::sync::{Mutex, watch};
@@ -96,7 +97,7 @@ impl dispatcher::Runners for ToRunners {
         })
     }
 
-    fn disconnect(&self, address: &str) {
-        self.peers.forget(address);
+    fn call_failed(&self, address: &str) {
+        forget_if_silent(&self.peers, Service::Runner, address);
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::{Caller, Opener};
-use client::net::{Dialing, Door, Duplex, Encrypted, Origin, SharedNetwork, Visitor, first_byte};
+use client::net::{
+    Dialing, Door, Duplex, Encrypted, Origin, SharedNetwork, Visitor, encrypted_like, first_byte,
+};
 use clock::{LogLimiter, SharedClock};
 use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
 use proto::NodeId;
@@ -203,6 +205,11 @@ impl Encryption {
     /// Returns the network over which this node reaches others.
     pub(crate) fn network(&self) -> SharedNetwork {
         Arc::new(self.network.clone())
+    }
+
+    /// Returns `network` with the encryption of this node.
+    pub(crate) fn over(&self, network: SharedNetwork) -> SharedNetwork {
+        encrypted_like(&self.network, network)
     }
 
     /// Returns the certificates in use.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clock::SharedClock;
 use futures::future::BoxFuture;
 use proto::failsafe::{PromiseRequest, PromiseResponse};
+use proto::hello::Service;
 use proto::leader::{
     Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
 };
@@ -19,10 +20,9 @@ use tarpc::context::Context;
 use crate::node_state::StateWatch;
 use crate::reach::MemberProbe;
 use crate::standby::{self, StandbyHandle};
-use client::net::Peers;
+use client::net::{Peers, forget_if_silent};
 
-/// Timeout of a runner's heartbeat to the leader, and of its report of finished attempts. Long enough for the leader to write to
-/// disk.
+/// Timeout of a runner's report of finished attempts. Long enough for the leader to write to disk.
 const REPORT_WITHIN: Duration = Duration::from_secs(3);
 
 /// Upper bound on the time that a newly elected leader delays its answer to a heartbeat until it is ready. With an answer of "not
@@ -68,6 +68,8 @@ impl ToLeader {
         match self.node_state.leader_address() {
             Some(address) if address != self.address => {
                 let begun = self.clock.now();
+                // Checked here, because the runner drops a heartbeat at its timeout.
+                forget_if_silent(&self.peers, Service::Leader, &address);
                 match self.peers.leader(&address).await {
                     Ok(client) => Ok(Found::There(address, client)),
                     Err(error) => {
@@ -93,8 +95,6 @@ impl ToLeader {
             }
             Err(error) => {
                 self.node_state.peer_history().leader_silent(address, begun);
-                // The address may belong to a machine that is gone, so the next call opens a new connection.
-                self.peers.forget(address);
                 Err(LinkError::Unreachable(error.to_string()))
             }
         }
@@ -111,7 +111,7 @@ impl runner::LeaderLink for ToLeader {
                     let begun = self.clock.now();
                     // Recorded in advance, because the runner abandons a heartbeat that is not answered in time.
                     self.node_state.peer_history().leader_silent(&address, begun);
-                    let answer = client.heartbeat(context_for(REPORT_WITHIN), beat).await;
+                    let answer = client.heartbeat(tarpc::context::current(), beat).await;
                     self.answer(&address, begun, answer)
                 }
             }?;

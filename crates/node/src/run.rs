@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use access::{Opener, Role};
 use audit::Recorded;
-use client::net::{Duplex, Incoming, Origin, Visitor, serve, serve_metered};
+use client::net::{Duplex, Incoming, Lane, Origin, Visitor, serve, serve_metered};
 use clock::SharedClock;
 use failpoints::Failpoints;
 use proto::api::Api;
@@ -80,6 +80,8 @@ impl NodeTask {
         let Self { supervisor, components, mut listeners, servers, reader, settler, prober, .. } = self;
         let Self { audit, notifiers, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
         let (mut connections, mut visits) = (JoinSet::new(), JoinSet::new());
+        // Leases, heartbeats and promises are served first.
+        let clients = Lane::default();
         let http = servers.http.clone();
         let mut reading = JoinSet::new();
         let ending = CancellationToken::new();
@@ -100,11 +102,17 @@ impl NodeTask {
                     let servers = servers.clone();
                     match arrival {
                         Accepted::Rpc(incoming) => {
-                            connections.spawn(stalls.listener.watch("a connection", servers.answer_while_accepted(*incoming)));
+                            let is_client = incoming.service == Wanted::Api;
+                            let served = stalls.listener.watch("a connection", servers.answer_while_accepted(*incoming));
+                            if is_client {
+                                connections.spawn(clients.run(served));
+                            } else {
+                                connections.spawn(served);
+                            }
                         }
                         Accepted::Http(arrival) => {
                             let served = servers.answer_http(arrival);
-                            visits.spawn(stalls.listener.watch("an HTTP connection", served));
+                            visits.spawn(clients.run(stalls.listener.watch("an HTTP connection", served)));
                         }
                     }
                 }

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Instant, TokenBucket};
 use election::Reach;
 
 pub use crate::claim_check::ClaimCheck;
@@ -42,6 +42,9 @@ const LINGER: u32 = 30;
 
 /// Upper bound on the routine probes per unit. In a large cluster, each member is therefore probed less often.
 const ROUTINE_RATE_MAX: u32 = 8;
+
+/// Upper bound on all probes of members per unit. Each costs two handshakes, so slow members must not multiply them.
+const RATE_MAX: u32 = 32;
 
 /// Upper bounds on pending routine probes, and on pending retries. They are separate, so that neither kind can starve the other.
 const PENDING_MAX: [usize; 2] = [64, 128];
@@ -94,6 +97,7 @@ pub struct Monitor {
     targets: BTreeMap<Target, History>,
     /// Numbers of pending routine probes, and of pending retries.
     pending: [usize; 2],
+    starts: TokenBucket,
     /// Round of the last report of a leader.
     round: u64,
     /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
@@ -111,6 +115,7 @@ impl Monitor {
             role: Role::Bystander,
             targets,
             pending: [0; 2],
+            starts: TokenBucket::new(RATE_MAX, unit / RATE_MAX),
             round: 0,
             active: None,
             connected_since: None,
@@ -166,7 +171,10 @@ impl Monitor {
     pub fn due(&mut self, suspects: &[u64], now: Instant) -> Vec<Probe> {
         let (unit, routine, sampling, leads) = (self.unit, self.routine(), self.is_sampling(), self.leads());
         let mut probes = Vec::new();
-        for (target, history) in &mut self.targets {
+        let mut targets: Vec<_> = self.targets.iter_mut().collect();
+        // If the rate does not suffice, the members take turns.
+        targets.sort_by_key(|(_, history)| history.last_start());
+        for (target, history) in targets {
             let after = |span| history.last_start().is_none_or(|last| last + span <= now);
             let has_room = |is_retry: bool| {
                 *target == Target::Coordination
@@ -187,7 +195,7 @@ impl Monitor {
                 }
                 Target::Member(_) | Target::Coordination => after(unit * ROUTINE),
             };
-            if is_due && has_room(is_retry) {
+            if is_due && has_room(is_retry) && (*target == Target::Coordination || self.starts.take(now)) {
                 history.start(now);
                 self.pending[usize::from(is_retry)] += 1;
                 probes.push(Probe { target: *target, started: now, is_retry });

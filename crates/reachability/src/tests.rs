@@ -155,7 +155,7 @@ fn a_node_that_is_alone_probes_nothing_and_still_notices_a_stall() {
 #[test]
 fn a_large_cluster_is_probed_at_a_bounded_rate_and_an_isolated_leader_still_reports() {
     let mut bench = Bench::new(1_000);
-    bench.run(LEADER, 1, |_| true);
+    bench.run(LEADER, 50, |_| true);
     bench.started = 0;
     bench.run(LEADER, 250, |_| true);
     assert!(bench.started <= 250 * (ROUTINE_RATE_MAX as usize + 1), "{}", bench.started);
@@ -174,5 +174,19 @@ fn a_candidate_of_a_large_cluster_does_not_rely_on_old_results() {
     let another = |target| without_a_rack(target) && target != Target::Member(150);
     let second = leader.run(LEADER, 40, another)[39].unwrap();
     assert_ne!(second.round, first.round);
-    assert_eq!(candidate.run(Role::Candidate { asked: Some(second.round) }, 1, another), [Some(second)]);
+    let reports = candidate.run(Role::Candidate { asked: Some(second.round) }, 10, another);
+    assert!(reports.iter().flatten().all(|report| report.reached <= second.reached), "{reports:?}");
+    assert_eq!(reports[9], Some(second));
+}
+
+#[test]
+fn a_hundred_slow_members_are_probed_at_a_bounded_rate_and_a_handover_still_precedes_the_fence() {
+    let (mut leader, mut candidate) = (Bench::new(99), Bench::new(99));
+    leader.run(LEADER, 30, |_| true);
+    leader.started = 0;
+    let reports = leader.run(LEADER, 30, |target| target == Target::Coordination);
+    assert!(leader.started <= 30 * (RATE_MAX as usize + 1), "{}", leader.started);
+    let impaired = reports.iter().position(Option::is_some).unwrap();
+    let proven = candidate.run(ASKED, 30, |_| true).iter().position(|it| *it == reach(99, 0)).unwrap();
+    assert!(impaired + proven <= 17, "{impaired} + {proven}");
 }

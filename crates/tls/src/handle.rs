@@ -98,7 +98,7 @@ impl Tls {
         let connector = TlsConnector::from(Arc::clone(&credentials.client));
         let stream = connector.connect(credentials.name.clone(), stream).await?;
         let other = shown(stream.get_ref().1);
-        let session = self.begin(stream.into(), other, Part::Node);
+        let session = self.begin(stream.into(), other, Part::Node, &credentials);
         match session.refusal() {
             Some(why) => Err(not_accepted(why.to_owned())),
             None => Ok(session),
@@ -132,14 +132,26 @@ impl Tls {
         let credentials = self.credentials().ok_or_else(none)?;
         let stream = TlsAcceptor::from(Arc::clone(&credentials.server)).accept(stream).await?;
         let other = shown(stream.get_ref().1);
-        Ok(self.begin(stream.into(), other, Part::Caller))
+        Ok(self.begin(stream.into(), other, Part::Caller, &credentials))
     }
 
-    fn begin<S>(&self, stream: tokio_rustls::TlsStream<S>, other: Certificate, part: Part) -> Session<S> {
+    /// Returns the session of a handshake that has verified `other` with the credentials `used`.
+    fn begin<S>(
+        &self,
+        stream: tokio_rustls::TlsStream<S>,
+        other: Certificate,
+        part: Part,
+        used: &Arc<Credentials>,
+    ) -> Session<S> {
         let since = UnixTime::now();
         let mut accepted = self.0.subscribe();
-        // The credentials may have been replaced during the handshake.
-        let refusal = accepted.borrow_and_update().check(&other, part, since).err();
+        let refusal = {
+            let current = accepted.borrow_and_update();
+            // Verifying the chain again is expensive, and only necessary if the credentials were replaced during the handshake.
+            let is_verified = current.credentials.as_ref().is_some_and(|it| Arc::ptr_eq(it, used));
+            let is_accepted = is_verified && other.denied_by(&current.denied).is_none();
+            if is_accepted { None } else { current.check(&other, part, since).err() }
+        };
         Session::new(stream, other, part, since, accepted, refusal.map(|error| error.to_string()))
     }
 }

@@ -9,7 +9,7 @@ use proto::hello::{Hello, Service};
 use tls::{Certificate, Tls};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::handshake::{DEADLINE, HELLO_BYTES_MAX, Rejection, receive, refuse};
+use super::handshake::{DEADLINE, HELLO_BYTES_MAX, Rejection, SLOW_PEER_MAX, receive, refuse};
 use super::places::{Full, Party, Places};
 use super::{Duplex, Identity, Origin, Peer, Wire};
 
@@ -128,9 +128,8 @@ impl Hall {
         let mut wire = Wire::new(stream, HELLO_BYTES_MAX);
         let told = &mut told_to_leave;
         let door = self.ask_door(caller, None, None);
-        match receive(&mut wire, &self.identity, told, door, |hello| self.admit(hello, caller, party, None))
-            .await
-        {
+        let admit = |hello: &Hello| self.admit(hello, caller, party, None);
+        match receive(&mut wire, &self.identity, DEADLINE, told, door, admit).await {
             Ok((hello, permit)) => Ok(arrived(hello, caller, None, wire, permit)),
             Err(Rejection::Http) if self.http => match self.place(party) {
                 Ok(permit) => {
@@ -142,7 +141,7 @@ impl Hall {
                 let door = self.door.as_ref().filter(|door| door.tls.credentials().is_some());
                 let door = door.ok_or(Rejection::Tls)?;
                 let encrypted = tokio::select! {
-                    encrypted = tokio::time::timeout(DEADLINE, door.tls.accept(wire.unread())) => encrypted,
+                    encrypted = tokio::time::timeout(SLOW_PEER_MAX, door.tls.accept(wire.unread())) => encrypted,
                     Ok(reason) = &mut *told => return Err(Rejection::Refused(reason)),
                 };
                 let encrypted = match encrypted {
@@ -152,7 +151,7 @@ impl Hall {
                         return Err(Rejection::Refused(format!("TLS handshake failed: {why}")));
                     }
                     Err(_) => {
-                        let what = format!("TLS handshake timed out after {DEADLINE:?}");
+                        let what = format!("TLS handshake timed out after {SLOW_PEER_MAX:?}");
                         return Err(Rejection::NotTaskd(what));
                     }
                 };
@@ -164,7 +163,8 @@ impl Hall {
                 }
                 let door = self.ask_door(caller, Some(&certificate), None);
                 let admit = |hello: &Hello| self.admit(hello, caller, party, Some(&certificate));
-                let (hello, permit) = receive(&mut wire, &self.identity, told, door, admit).await?;
+                let (hello, permit) =
+                    receive(&mut wire, &self.identity, SLOW_PEER_MAX, told, door, admit).await?;
                 Ok(arrived(hello, caller, Some(certificate), wire, permit))
             }
             Err(turned) => Err(turned),

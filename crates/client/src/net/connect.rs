@@ -15,7 +15,7 @@ use tarpc::client::{Config, NewClient};
 use super::handshake::{HELLO_BYTES_MAX, HandshakeError, introduce};
 use super::serve::NODE_REQUESTS_MAX;
 use super::unix::SCHEME;
-use super::{Identity, Peer, SharedNetwork, Wire};
+use super::{Duplex, Identity, Peer, SharedNetwork, Wire};
 
 /// Cause and remedy if a connection is closed before the node has answered.
 const CLOSED: &str = "the connection was closed without a response: the node may be shutting down or overloaded; retry, \
@@ -99,6 +99,33 @@ pub enum ConnectError {
     },
 }
 
+/// Returns a copy of `error` for each caller that has waited for the same connection.
+pub(super) fn duplicate(error: &ConnectError) -> ConnectError {
+    let copy = |source: &io::Error| match (source.raw_os_error(), source.get_ref()) {
+        (Some(code), _) => io::Error::from_raw_os_error(code),
+        (None, Some(cause)) => io::Error::new(source.kind(), cause.to_string()),
+        (None, None) => source.kind().into(),
+    };
+    match error {
+        ConnectError::Unreachable { address, source } => {
+            ConnectError::Unreachable { address: address.clone(), source: copy(source) }
+        }
+        ConnectError::Deadline { address, within } => {
+            ConnectError::Deadline { address: address.clone(), within: *within }
+        }
+        ConnectError::Stranger { address, source } => {
+            ConnectError::Stranger { address: address.clone(), source: copy(source) }
+        }
+        ConnectError::Refused { address, reason } => {
+            ConnectError::Refused { address: address.clone(), reason: reason.clone() }
+        }
+        ConnectError::ForeignCluster { address, theirs, ours } => {
+            ConnectError::ForeignCluster { address: address.clone(), theirs: *theirs, ours: *ours }
+        }
+        ConnectError::Closed { address } => ConnectError::Closed { address: address.clone() },
+    }
+}
+
 /// Names the parts of an address that somebody may have got wrong.
 fn parts(address: &str) -> &'static str {
     if address.starts_with(SCHEME) { "path" } else { "address and port" }
@@ -171,9 +198,19 @@ pub async fn connect<C: Rpc>(
     identity: &Identity,
     within: Duration,
 ) -> Result<Connection<C>, ConnectError> {
+    connect_over(network.connect(address), address, identity, within).await
+}
+
+/// Like [`connect`], over the connection that `stream` opens.
+pub(super) async fn connect_over<C: Rpc>(
+    stream: impl Future<Output = io::Result<Box<dyn Duplex>>>,
+    address: &str,
+    identity: &Identity,
+    within: Duration,
+) -> Result<Connection<C>, ConnectError> {
     let attempt = async {
         let address = address.to_owned();
-        let stream = match network.connect(&address).await {
+        let stream = match stream.await {
             Ok(stream) => stream,
             Err(source) => return Err(ConnectError::Unreachable { address, source }),
         };

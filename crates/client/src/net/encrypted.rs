@@ -110,6 +110,11 @@ impl Encrypted {
     }
 }
 
+/// Returns a network that encrypts the connections over `network` with the certificates and settings of `model`.
+pub fn encrypted_like(model: &Encrypted, network: SharedNetwork) -> SharedNetwork {
+    Arc::new(Encrypted { network, ..model.clone() })
+}
+
 /// Returns true if an address is a loopback one, so that the kernel knows the users at both ends of a connection.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

@@ -19,6 +19,10 @@ use super::{VERSION, Wire};
 /// Time within which a peer has to send its first message.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
+/// Time for which a slow peer may take to complete a TLS handshake, or to send anything after a request. Giving up earlier would
+/// waste the work so far and add another handshake to the peer's load.
+pub(super) const SLOW_PEER_MAX: Duration = Duration::from_secs(8);
+
 /// Upper bound on the first message of a connection, in bytes. Far more than a real message needs.
 pub(super) const HELLO_BYTES_MAX: usize = 4 * 1024;
 
@@ -122,17 +126,18 @@ struct Preamble {
 pub(super) async fn receive<P>(
     wire: &mut Wire,
     identity: &Identity,
+    within: Duration,
     told_to_leave: &mut oneshot::Receiver<String>,
     door: Result<(), String>,
     admit: impl FnOnce(&Hello) -> Result<P, String>,
 ) -> Result<(Hello, P), Rejection> {
     let first = tokio::select! {
         biased;
-        first = tokio::time::timeout(DEADLINE, wire.0.next()) => first,
+        first = tokio::time::timeout(within, wire.0.next()) => first,
         Ok(reason) = told_to_leave => return Err(refuse(wire, reason).await),
     };
     let first = match first {
-        Err(_) => return Err(Rejection::NotTaskd(format!("no handshake received within {DEADLINE:?}"))),
+        Err(_) => return Err(Rejection::NotTaskd(format!("no handshake received within {within:?}"))),
         Ok(None) => return Err(Rejection::Silent),
         Ok(Some(Err(_))) if is_http(wire.0.read_buffer()) => return Err(Rejection::Http),
         Ok(Some(Err(_))) if wire.0.read_buffer().first() == Some(&tls::FIRST_BYTE) => {

@@ -18,7 +18,7 @@ use super::arrival::{Arrival, Caller, Door, Hall, Incoming};
 use super::handshake::Rejection;
 use super::places::{Counts, Full, Party, Places};
 use super::unix::UnixSocket;
-use super::{Acceptor, Duplex, Identity, SharedNetwork};
+use super::{Acceptor, Duplex, Identity, Lane, SharedNetwork};
 
 /// Pause after the operating system failed to accept a connection. The usual cause, a lack of file descriptors, does not pass at
 /// once.
@@ -56,6 +56,7 @@ pub struct Listener {
     own_user: u32,
     places: Arc<Mutex<Places>>,
     handshakes: JoinSet<Result<Arrival, (Caller, Rejection)>>,
+    lane: Lane,
     /// Whether connections that speak HTTP are accepted.
     http: bool,
     door: Option<Door>,
@@ -117,6 +118,7 @@ impl Listener {
             own_user: Uid::effective().as_raw(),
             places: Arc::new(Mutex::new(Places::new(limits.connections_max))),
             handshakes: JoinSet::new(),
+            lane: Lane::default(),
             http: false,
             door: None,
             begun: VecDeque::new(),
@@ -202,9 +204,9 @@ impl Listener {
             http: self.http,
             door: self.door.clone(),
         };
-        let task = self.handshakes.spawn(async move {
+        let task = self.handshakes.spawn(self.lane.run(async move {
             hall.receive(stream, caller, party, told_to_leave).await.map_err(|turned| (caller, turned))
-        });
+        }));
         let handshake = Handshake { party, task, leave };
         match made_place {
             Ok(()) => self.begun.push_back(handshake),

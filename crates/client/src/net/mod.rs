@@ -26,6 +26,9 @@
 //! | `metered` | serves a connection whose large requests count against that budget |
 //! | `connect` | [`connect()`] and the typed [`connect_api`], [`connect_runner`], [`connect_leader`] |
 //! | `peers` | [`Peers`]: one lazily reconnected client per address and service |
+//! | `pool` | the connections of one service, and their backoff |
+//! | `traffic` | the idle time and the silence of a pooled connection |
+//! | `lane` | [`Lane`]: lower scheduling priority for handshakes and clients |
 
 mod address;
 mod arrival;
@@ -35,18 +38,21 @@ mod connect;
 mod encrypted;
 mod frames;
 mod handshake;
+mod lane;
 mod listener;
 mod metered;
 mod origin;
 pub(crate) mod own_node;
 mod peers;
 mod places;
+mod pool;
 mod rewound;
 mod serve;
 mod socket;
 mod socket_file;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub(crate) mod unix;
 
 pub use address::parse_address;
@@ -57,15 +63,16 @@ pub use codec::MessagePack;
 pub use connect::{
     ConnectError, Connection, Dispatch, Rpc, connect, connect_api, connect_leader, connect_runner,
 };
-pub use encrypted::{Dialing, Encrypted, is_loopback};
+pub use encrypted::{Dialing, Encrypted, encrypted_like, is_loopback};
 pub use handshake::{Identity, IdentityConflict, Peer};
+pub use lane::Lane;
 pub use listener::{Limits, Listener};
 pub use metered::serve_metered;
 pub use origin::Origin;
-pub use peers::{Peers, api_for_syncs, api_for_waits};
+pub use peers::{Peers, api_for_syncs, api_for_waits, forget_if_silent};
 pub use rewound::first_byte;
 pub use serve::serve;
-pub use socket::{Accepted, Acceptor, Duplex, Network, SharedNetwork, Tcp, Wire};
+pub use socket::{Accepted, Acceptor, Duplex, Network, SharedNetwork, Tcp, UrgentTcp, Wire};
 pub use unix::DEFAULT_SOCKET;
 
 /// Release of this build.

@@ -1,27 +1,26 @@
 //! Connection pool: one client per address and service, connected on first use, reconnected after a failure, and closed when
 //! idle.
 
-use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::api::ApiClient;
+use proto::hello::Service;
 use proto::leader::LeaderRpcClient;
 use proto::runner::RunnerRpcClient;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::connect::LongPollClient;
-use super::{ConnectError, Connection, Identity, Rpc, SharedNetwork, connect};
+use super::pool::{Dialer, Pool, Pooled, lock};
+use super::{ConnectError, Identity, Lane, Rpc, SharedNetwork};
 
-/// Number of addresses that are remembered for each service. If there are more, addresses without a connection are forgotten.
-const ADDRESSES_MAX: usize = 4_096;
+/// Time without use after which an API connection is closed. Otherwise, running `cluster status` once on every node would leave
+/// all nodes connected to each other.
+const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Time without use after which a connection is closed. Otherwise, running `cluster status` once on every node would leave all
-/// nodes connected to each other. Connections that a node needs all the time are used every second.
-pub(super) const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The same for the services between nodes. It exceeds the interval of their periodic requests, which therefore need no handshake.
+pub(super) const NODE_IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// Pool of connections to other nodes. Clones share the connections, and [`close`](Self::close) closes all of them.
 #[derive(Clone, Debug)]
@@ -29,51 +28,33 @@ pub struct Peers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    network: SharedNetwork,
-    identity: Identity,
-    connect_deadline: Duration,
+    dialer: Dialer,
     api: Pool<ApiClient>,
     syncs: Pool<LongPollClient>,
     waits: Pool<LongPollClient>,
     runner: Pool<RunnerRpcClient>,
     leader: Pool<LeaderRpcClient>,
-    /// Background tasks that drive the connections. `None` after the pool was closed.
-    tasks: Mutex<Option<JoinSet<()>>>,
     closing: CancellationToken,
 }
 
-#[derive(Debug)]
-#[derive_where::derive_where(Default)]
-struct Pool<C>(Mutex<BTreeMap<String, Slot<C>>>);
-
-/// Place for the client of one address. Its lock makes concurrent callers wait for the same attempt to connect.
-type Slot<C> = Arc<tokio::sync::Mutex<Option<Cached<C>>>>;
-
-#[derive(Debug)]
-struct Cached<C> {
-    client: C,
-    /// The release of taskd that the other node runs.
-    release: Arc<str>,
-    /// Cancelled when the connection has ended.
-    ended: CancellationToken,
-    /// Time at which the client was last used.
-    used: Instant,
-}
-
 impl Peers {
-    /// Creates an empty pool. Getting a client takes at most `connect_deadline`, even if another caller is already connecting to
-    /// the same address.
+    /// Creates an empty pool. Getting a client takes at most `connect_deadline`. A handshake that takes longer continues in the
+    /// background, so that a later request can use the connection.
     pub fn new(network: SharedNetwork, identity: Identity, connect_deadline: Duration) -> Self {
-        Self(Arc::new(Inner {
+        let dialer = Dialer {
             network,
             identity,
-            connect_deadline,
-            api: Pool::default(),
-            syncs: Pool::default(),
-            waits: Pool::default(),
-            runner: Pool::default(),
-            leader: Pool::default(),
+            timeout: connect_deadline,
+            handshakes: Lane::default(),
             tasks: Mutex::new(Some(JoinSet::new())),
+        };
+        Self(Arc::new(Inner {
+            dialer,
+            api: Pool::new(IDLE_MAX),
+            syncs: Pool::new(IDLE_MAX),
+            waits: Pool::new(IDLE_MAX),
+            runner: Pool::new(NODE_IDLE_MAX),
+            leader: Pool::new(NODE_IDLE_MAX),
             closing: CancellationToken::new(),
         }))
     }
@@ -112,122 +93,60 @@ impl Peers {
     }
 
     /// Removes the connections to `address` from the pool, so that the next request opens a new connection. Requests in progress
-    /// go on.
+    /// continue.
     pub fn forget(&self, address: &str) {
-        lock(&self.0.api.0).remove(address);
-        lock(&self.0.syncs.0).remove(address);
-        lock(&self.0.waits.0).remove(address);
-        lock(&self.0.runner.0).remove(address);
-        lock(&self.0.leader.0).remove(address);
+        self.0.api.forget(address);
+        self.0.syncs.forget(address);
+        self.0.waits.forget(address);
+        self.0.runner.forget(address);
+        self.0.leader.forget(address);
     }
 
     /// Removes all connections from the pool, so that the next requests open new ones, for example encrypted ones. Requests in progress
-    /// go on.
+    /// continue.
     pub fn forget_all(&self) {
-        lock(&self.0.api.0).clear();
-        lock(&self.0.syncs.0).clear();
-        lock(&self.0.waits.0).clear();
-        lock(&self.0.runner.0).clear();
-        lock(&self.0.leader.0).clear();
+        self.0.api.forget_all();
+        self.0.syncs.forget_all();
+        self.0.waits.forget_all();
+        self.0.runner.forget_all();
+        self.0.leader.forget_all();
     }
 
     /// Closes all connections and waits until they are closed. After that, the pool opens no new connections and returns
     /// [`ConnectError::Closed`].
     pub async fn close(&self) {
         self.0.closing.cancel();
-        let tasks = lock(&self.0.tasks).take();
+        let tasks = lock(&self.0.dialer.tasks).take();
         if let Some(mut tasks) = tasks {
             tasks.shutdown().await;
         }
         self.forget_all();
     }
 
-    async fn client<C: Rpc>(&self, pool: &Pool<C>, address: &str) -> Result<(C, Arc<str>), ConnectError> {
-        let within = self.0.connect_deadline;
-        let closed = || ConnectError::Closed { address: address.to_owned() };
-        let attempt = async {
-            let slot = pool.slot(address);
-            let mut cached = slot.lock().await;
-            if let Some(Cached { client, release, ended, used }) = cached.as_mut()
-                && !ended.is_cancelled()
-            {
-                *used = Instant::now();
-                return Ok((client.clone(), Arc::clone(release)));
-            }
-            *cached = None;
-            let Connection { client, dispatch, peer }: Connection<C> =
-                connect(&self.0.network, address, &self.0.identity, within).await?;
-            tracing::debug!(address, service = ?C::SERVICE, node = ?peer.node, "connected");
-            let ended = CancellationToken::new();
-            let guard = ended.clone().drop_guard();
-            let idle = let_go_when_idle(Arc::downgrade(&slot));
-            let spawned = self.spawn(async move {
-                let mut dispatch = dispatch;
-                tokio::select! {
-                    () = &mut dispatch => {}
-                    // Calls in flight hold clones of the client; the connection ends with the last of them.
-                    () = idle => dispatch.await,
-                }
-                drop(guard);
-            });
-            if !spawned {
-                return Err(closed());
-            }
-            let release: Arc<str> = peer.version.into();
-            *cached = Some(Cached {
-                client: client.clone(),
-                release: Arc::clone(&release),
-                ended,
-                used: Instant::now(),
-            });
-            Ok((client, release))
-        };
+    async fn client<C: Rpc>(&self, pool: &Pool<C>, address: &str) -> Result<Pooled<C>, ConnectError> {
+        let within = self.0.dialer.timeout;
         tokio::select! {
-            () = self.0.closing.cancelled() => Err(closed()),
-            outcome = tokio::time::timeout(within, attempt) => outcome
+            biased;
+            () = self.0.closing.cancelled() => Err(ConnectError::Closed { address: address.to_owned() }),
+            outcome = tokio::time::timeout(within, pool.client(&self.0.dialer, address)) => outcome
                 .unwrap_or_else(|_| Err(ConnectError::Deadline { address: address.to_owned(), within })),
         }
     }
-
-    /// Starts a background task that drives a connection. Returns false if the pool is closed.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
-        let mut tasks = lock(&self.0.tasks);
-        let Some(tasks) = tasks.as_mut() else { return false };
-        // Joins ended tasks, so that they do not pile up over years of reconnecting.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
-        true
-    }
 }
 
-/// Waits until a connection has not been used for [`IDLE_MAX`], then closes it. Returns early if the pool has forgotten the
-/// address.
-async fn let_go_when_idle<C>(slot: Weak<tokio::sync::Mutex<Option<Cached<C>>>>) {
-    let mut look = Instant::now() + IDLE_MAX;
-    loop {
-        tokio::time::sleep_until(look).await;
-        let Some(slot) = slot.upgrade() else { return };
-        let mut cached = slot.lock().await;
-        match cached.as_ref().map(|cached| cached.used + IDLE_MAX) {
-            Some(until) if until > Instant::now() => look = until,
-            _ => {
-                *cached = None;
-                return;
-            }
+/// Removes the connections to a service if they have delivered nothing for 8 s since a request. Call this after a timeout.
+///
+/// A late response does not cost the connection. The kernel detects a broken path, and this function a proxy that accepts data
+/// without forwarding it.
+pub fn forget_if_silent(peers: &Peers, service: Service, address: &str) {
+    match service {
+        Service::Api => {
+            peers.0.api.forget_if_silent(address);
+            peers.0.syncs.forget_if_silent(address);
+            peers.0.waits.forget_if_silent(address);
         }
-    }
-}
-
-impl<C: Rpc> Pool<C> {
-    fn slot(&self, address: &str) -> Slot<C> {
-        let mut slots = lock(&self.0);
-        if slots.len() >= ADDRESSES_MAX && !slots.contains_key(address) {
-            slots.retain(|_, slot| {
-                slot.try_lock()
-                    .map_or(true, |cached| cached.as_ref().is_some_and(|cached| !cached.ended.is_cancelled()))
-            });
-        }
-        Arc::clone(slots.entry(address.to_owned()).or_default())
+        Service::Runner => peers.0.runner.forget_if_silent(address),
+        Service::Leader => peers.0.leader.forget_if_silent(address),
     }
 }
 
@@ -246,9 +165,4 @@ pub async fn api_for_syncs(peers: &Peers, address: &str) -> Result<ApiClient, Co
 /// See [`ConnectError`].
 pub async fn api_for_waits(peers: &Peers, address: &str) -> Result<ApiClient, ConnectError> {
     Ok(peers.client(&peers.0.waits, address).await?.0.0)
-}
-
-/// Locks `mutex`, even if a thread has panicked while it held the lock. The data is consistent at every step.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

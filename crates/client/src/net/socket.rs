@@ -20,14 +20,29 @@ use super::frames::Frames;
 use super::rewound::rewound;
 use super::{MessagePack, Origin};
 
-/// Time without traffic after which the kernel starts to check whether the peer is still alive.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
+/// The times after which the kernel suspects or closes a connection.
+#[derive(Clone, Copy, Debug)]
+struct Timeouts {
+    /// Time without traffic after which the kernel starts to check whether the peer is still alive.
+    idle: Duration,
+    /// Time after which the connection fails if the peer's kernel does not acknowledge sent data.
+    unacknowledged: Option<Duration>,
+}
+
+/// The caller may be waiting for a long poll, so it has to notice a vanished machine without traffic.
+const OUTGOING: Timeouts =
+    Timeouts { idle: Duration::from_secs(5), unacknowledged: Some(Duration::from_secs(8)) };
+/// A node has a mostly idle connection from every other node, so frequent checks would grow with the cluster.
+const INCOMING: Timeouts = Timeouts { idle: Duration::from_secs(120), ..OUTGOING };
+/// The client may stop reading for a while.
+const PATIENT: Timeouts = Timeouts { unacknowledged: None, ..OUTGOING };
+/// Three retransmissions. Later ones are so far apart that a new connection finds a repaired path sooner.
+const URGENT: Timeouts = Timeouts { unacknowledged: Some(Duration::from_millis(1_500)), ..INCOMING };
+
 /// Interval of the kernel's checks whether the peer is still alive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of unanswered checks after which the connection fails.
 const KEEPALIVE_RETRIES: u32 = 3;
-/// Time after which the connection fails if the peer does not confirm that it has received sent data.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(8);
 
 /// A connected byte stream in both directions, such as a TCP connection.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -107,12 +122,32 @@ impl Network for Tcp {
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let address = address.to_owned();
+        Box::pin(async move { tuned(TcpStream::connect(address).await?, OUTGOING) })
+    }
+}
+
+/// The operating system's TCP for small, urgent requests. A connection fails soon if its path is broken, but not if the other process
+/// is slow, because that machine's kernel still acknowledges the data.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct UrgentTcp;
+
+impl Network for UrgentTcp {
+    fn bind(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
+        Tcp.bind(address)
+    }
+
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        let address = address.to_owned();
         Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            tune(&stream, Some(UNACKNOWLEDGED_MAX))?;
-            Ok(Box::new(stream) as Box<dyn Duplex>)
+            let within = URGENT.unacknowledged.unwrap_or(Duration::MAX);
+            tuned(tokio::time::timeout(within, TcpStream::connect(address)).await??, URGENT)
         })
     }
+}
+
+fn tuned(stream: TcpStream, timeouts: Timeouts) -> io::Result<Box<dyn Duplex>> {
+    tune(&stream, timeouts)?;
+    Ok(Box::new(stream))
 }
 
 impl Acceptor for TcpListener {
@@ -128,7 +163,7 @@ impl Acceptor for TcpListener {
     }
 
     fn accept_with_origin(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        Box::pin(accept(self, Some(UNACKNOWLEDGED_MAX)))
+        Box::pin(accept(self, INCOMING))
     }
 }
 
@@ -148,29 +183,28 @@ impl Acceptor for Patient {
     }
 
     fn accept_with_origin(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        Box::pin(accept(&self.0, None))
+        Box::pin(accept(&self.0, PATIENT))
     }
 }
 
-async fn accept(listener: &TcpListener, unacknowledged_max: Option<Duration>) -> io::Result<Accepted> {
+async fn accept(listener: &TcpListener, timeouts: Timeouts) -> io::Result<Accepted> {
     let (stream, remote) = listener.accept().await?;
-    tune(&stream, unacknowledged_max)?;
+    tune(&stream, timeouts)?;
     let inode = File::from(stream.as_fd().try_clone_to_owned()?).metadata()?.ino();
     let origin = Origin::Tcp { local: stream.local_addr()?, remote, inode };
     Ok((Box::new(stream) as Box<dyn Duplex>, remote, origin))
 }
 
-/// Sets socket options, so that small messages are sent at once, and a vanished machine is noticed even without traffic. With
-/// `unacknowledged_max`, the connection also fails if the peer does not take what was sent for so long.
-fn tune(stream: &TcpStream, unacknowledged_max: Option<Duration>) -> io::Result<()> {
+/// Sets socket options, so that small messages are sent immediately, and a vanished machine is noticed even without traffic.
+fn tune(stream: &TcpStream, timeouts: Timeouts) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE_IDLE)
+        .with_time(timeouts.idle)
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_RETRIES);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(unacknowledged_max)
+    socket.set_tcp_user_timeout(timeouts.unacknowledged)
 }
 
 /// A connection that transfers whole messages instead of single bytes.

@@ -21,10 +21,11 @@ use tokio::time::timeout;
 use super::codec::{decode, encode};
 use super::handshake::{HELLO_BYTES_MAX, HandshakeError, introduce, refusal_bytes};
 use super::own_node::own_node;
-use super::peers::IDLE_MAX;
+use super::peers::NODE_IDLE_MAX;
 use super::unix::WithSockets;
 use super::*;
 
+mod slow_peers;
 mod users;
 
 const SOON: Duration = Duration::from_secs(5);
@@ -338,11 +339,11 @@ async fn a_connection_that_nobody_wants_any_more_is_closed() {
     tokio::time::pause();
     // Asked for now and then, it stays.
     for _ in 0..4 {
-        tokio::time::advance(IDLE_MAX / 2).await;
+        tokio::time::advance(NODE_IDLE_MAX / 2).await;
         drop(peers.leader(&fixture.address).await.unwrap());
     }
     // So does one that somebody holds on to.
-    tokio::time::advance(IDLE_MAX * 2).await;
+    tokio::time::sleep(NODE_IDLE_MAX * 2).await;
     tokio::time::resume();
     assert_eq!(beat(&client, "n2").await, Ok(node("n2")));
     drop(client);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Backoff, Instant};
 use proto::AttemptId;
 use proto::leader::{Heartbeat, HeartbeatReply};
 use proto::progress::{AttemptReport, Progress};
@@ -18,6 +18,8 @@ use crate::service::LatestReports;
 const REPORTS_MAX: usize = 256;
 /// Upper bound on the progress reports and checkpoints in one heartbeat, in bytes.
 const REPORTS_BYTES_MAX: usize = 256 * 1024;
+/// Upper bound on the timeout of a heartbeat, as a multiple of its normal timeout.
+const TIMEOUT_FACTOR_MAX: u32 = 4;
 
 /// Schedule of the heartbeats.
 #[derive(Debug)]
@@ -30,11 +32,20 @@ pub(super) struct Heartbeats {
     reported: Vec<(AttemptId, u64)>,
     /// True while a job waits for a change of the leader.
     watching_leader: bool,
+    /// Number of consecutive heartbeats that took longer than the normal timeout. Each doubles the timeout, because a late response
+    /// still renews the grant, and a repeated heartbeat only adds to a slow leader's load.
+    late: u32,
 }
 
 impl Heartbeats {
     pub(super) fn new() -> Self {
-        Self { next_at: time::Instant::now(), job: None, reported: Vec::new(), watching_leader: false }
+        Self {
+            next_at: time::Instant::now(),
+            job: None,
+            reported: Vec::new(),
+            watching_leader: false,
+            late: 0,
+        }
     }
 
     /// Returns the time of the next heartbeat; none while a heartbeat waits for its reply.
@@ -97,7 +108,9 @@ impl Driver {
             workspaces: self.list_workspaces(),
         };
         let (leader, clock) = (Arc::clone(&self.options.leader), Arc::clone(&self.options.clock));
-        let deadline = (self.options.heartbeat * 2).max(Duration::from_millis(500));
+        let normal = self.heartbeat_timeout();
+        let deadline = Backoff::new(normal, normal * TIMEOUT_FACTOR_MAX)
+            .delay_after(self.heartbeats.late.saturating_add(1));
         self.heartbeats.next_at = time::Instant::now() + self.options.heartbeat;
         self.heartbeats.job = Some(self.spawn_job("heartbeat", async move {
             let sent = clock.now();
@@ -107,6 +120,10 @@ impl Driver {
             };
             Job::Heartbeat { sent, leaving: leave_ms.is_some(), parting, result }
         }));
+    }
+
+    fn heartbeat_timeout(&self) -> Duration {
+        (self.options.heartbeat * 2).max(Duration::from_millis(500))
     }
 
     /// Returns the newest progress reports for the next heartbeat. Attempts of which the leader has received the fewest reports
@@ -157,6 +174,8 @@ impl Driver {
         result: Result<HeartbeatReply, LinkError>,
     ) {
         self.heartbeats.job = None;
+        let is_late = self.options.clock.now().since(sent) >= self.heartbeat_timeout();
+        self.heartbeats.late = if is_late { self.heartbeats.late.saturating_add(1) } else { 0 };
         self.remove_surplus();
         let reply = match result {
             Ok(reply) => reply,
@@ -199,7 +218,7 @@ impl Driver {
             self.shims.workspaces.set_states(reply.workspaces);
         }
         if extends {
-            self.leader_responded(sent);
+            self.leader_responded(sent, Duration::from_millis(reply.fence_after_ms));
             self.extend_to_grant();
         }
     }
