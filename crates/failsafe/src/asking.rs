@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use clock::Instant;
 use failpoints::Bug;
+use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use promises::{Promisers, Promises, ROSTER_MAX, conclude};
 use proto::failsafe::{Denial, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::{AttemptId, ClusterId, NodeId};
 use tokio::time::timeout;
 
+use crate::batch::Request;
+use crate::checks::{TIMEOUT, not_responding};
 use crate::handle::Handle;
-
-/// The timeout of one request, including a new connection.
-pub(crate) const TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The timeout of a request while a test plants [`Bug::MajorityPromise`], which must not wait for silent nodes.
 const MAJORITY_TIMEOUT: Duration = Duration::from_millis(100);
@@ -33,20 +33,20 @@ struct Round {
 impl Promisers for Handle {
     fn ask(&self, subjects: Vec<Subject>, attempts: Vec<AttemptId>) -> BoxFuture<'_, Promises> {
         Box::pin(async move {
-            let Some((cluster, peers)) = self.ledger().lock().roster().cloned() else {
-                return denied(subjects.len(), "this node does not take part in failsafe mode");
-            };
-            let now = self.options().clock.now();
-            let promises = timeout(TOTAL_TIMEOUT, self.collect(cluster, peers, &subjects, &attempts)).await;
+            let (count, now) = (subjects.len(), self.options().clock.now());
+            let is_urgent = subjects.iter().any(|subject| matches!(subject, Subject::Service { .. }));
+            let (request, this) = (Request { subjects, attempts }, self.clone());
+            let collect = move |request| async move { this.collect(request).await }.boxed();
+            // The short promises for services must not wait for another round. Their holder merges them itself.
             let promises =
-                promises.unwrap_or_else(|_| denied(subjects.len(), "the request for promises timed out"));
+                if is_urgent { collect(request) } else { self.batches().submit(request, collect).boxed() };
+            let promises = timeout(TOTAL_TIMEOUT, promises).await;
+            let promises = promises.unwrap_or_else(|_| denied(count, "the request for promises timed out"));
             let denial = promises.iter().find_map(|promise| promise.as_ref().err());
-            let mut published = self.published();
-            published.failure = denial.map(|denial| (denial.reason.clone(), now));
-            if denial.is_none() && published.verified.as_ref().is_some_and(|it| it.problem.is_some()) {
+            self.published().failure = denial.map(|denial| (denial.reason.clone(), now));
+            if denial.is_none() && self.checks().has_failures() {
                 self.changes().notify_one();
             }
-            drop(published);
             promises
         })
     }
@@ -54,19 +54,17 @@ impl Promisers for Handle {
 
 impl Handle {
     /// Requests binding promises for the subjects whose trial has succeeded.
-    async fn collect(
-        &self,
-        cluster: ClusterId,
-        mut peers: Peers,
-        subjects: &[Subject],
-        attempts: &[AttemptId],
-    ) -> Promises {
+    async fn collect(&self, request: Request) -> Promises {
+        let Request { subjects, attempts } = &request;
+        let Some((cluster, mut peers)) = self.ledger().lock().roster().cloned() else {
+            return denied(subjects.len(), "this node does not take part in failsafe mode");
+        };
         let mut promises = Vec::new();
         for _ in 0..TRIALS_MAX {
             if peers.len() > ROSTER_MAX {
                 return denied(subjects.len(), "the roster has too many nodes");
             }
-            let trial = self.round(cluster, &peers, subjects.to_vec(), attempts, false).await;
+            let trial = self.round(cluster, &peers, subjects.clone(), attempts, false).await;
             promises = trial.promises;
             if trial.unasked.is_empty() {
                 break;
@@ -123,26 +121,22 @@ impl Handle {
         if *node == self.options().settings.node {
             return Ok(self.ledger().lock().promise_own(request, sent));
         }
-        self.send(node, address, request, within).await
+        let response = timeout(within, self.send(node, address, request.clone())).await;
+        response.unwrap_or_else(|_| Err(not_responding(node, "timed out")))
     }
 
-    /// Sends a request to another node.
+    /// Sends a request to another node. Has no timeout of its own.
     pub(crate) async fn send(
         &self,
         node: &NodeId,
         address: &str,
-        request: &PromiseRequest,
-        within: Duration,
+        request: PromiseRequest,
     ) -> Result<PromiseResponse, Denial> {
-        let options = self.options();
-        let error = match timeout(within, options.transport.promise(address, request.clone())).await {
-            Ok(Ok(response)) if response.node == *node => return Ok(response),
-            Ok(Ok(response)) => format!("{} responded at its address", response.node),
-            Ok(Err(error)) => error,
-            Err(_) => "timed out".to_owned(),
-        };
-        options.transport.disconnect(address);
-        Err(Denial { reason: format!("{node} is not responding ({error})"), is_superseded: false })
+        match self.options().transport.promise(address, request).await {
+            Ok(response) if response.node == *node => Ok(response),
+            Ok(response) => Err(not_responding(node, &format!("{} responded at its address", response.node))),
+            Err(error) => Err(not_responding(node, &error)),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use clock::{Instant, LogLimiter};
+use clock::{Instant, Jitter, LogLimiter};
 use coord::NodeFollower;
 use futures::future::join3;
 use promises::{Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Standing};
@@ -12,10 +12,10 @@ use proto::{NodeId, level};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::backoff::Backoff;
 use crate::handle::Handle;
 use crate::local::Local;
 use crate::options::Session;
+use crate::pacing::Pacing;
 use crate::store::{Found, StoreError};
 use crate::{leave, revision, verify};
 
@@ -63,7 +63,7 @@ struct Driver {
     restored_at: Option<Instant>,
     has_assumed_restore: bool,
     sweep_at: Instant,
-    backoff: Backoff,
+    pacing: Pacing,
     was_active: bool,
     warnings: LogLimiter,
 }
@@ -80,7 +80,7 @@ impl Driver {
             restored_at: None,
             has_assumed_restore: false,
             sweep_at: options.clock.now() + SWEEP_INTERVAL,
-            backoff: Backoff::new(options.identity),
+            pacing: Pacing::new(Jitter::from_seed(options.identity.into())),
             was_active: false,
             warnings: LogLimiter::new(Duration::from_secs(60)),
             handle,
@@ -112,7 +112,7 @@ impl Driver {
         let mut found = None;
         self.sponsored.clear();
         self.absent.clear();
-        self.backoff.reset();
+        self.pacing.reset();
         self.handle.published().awaited.clear();
         if let Some(session) = session.as_ref().filter(|it| !self.memberships.contains(&it.member)) {
             self.memberships.drain(..usize::from(self.memberships.len() == MEMBERSHIPS_MAX));
@@ -123,6 +123,14 @@ impl Driver {
             self.handle.options().heartbeat.step();
             self.tick();
             self.store().await;
+            // A write that is based on the version from before its delay would probably conflict again.
+            if self.pacing.expire(self.now())
+                && let Some(session) = session.as_ref().filter(|session| session.is_connected())
+                && let Ok(current) = Found::read(&session.link, &self.handle.options().layout).await
+            {
+                self.pacing.read(current.roster.nodes.len(), self.now());
+                found = Some(current);
+            }
             if let (Some(session), Some(found)) = (&session, &found)
                 && session.is_connected()
             {
@@ -132,12 +140,13 @@ impl Driver {
                     Err(error) => self.warn(&error.to_string()),
                 }
             }
-            let pause = self.backoff.remaining(self.now()).map_or(TICK, |remaining| remaining.min(TICK));
+            let pause = self.pacing.write_in(self.now()).map_or(TICK, |remaining| remaining.min(TICK));
             tokio::select! {
-                next = next(follower.as_mut()) => {
+                next = next(follower.as_mut(), self.pacing.read_in(self.now())) => {
                     found = next;
-                    if found.is_none() {
-                        (session, follower) = (None, None);
+                    match &found {
+                        Some(found) => self.pacing.read(found.roster.nodes.len(), self.now()),
+                        None => (session, follower) = (None, None),
                     }
                 }
                 () = sleep(pause) => {}
@@ -147,7 +156,6 @@ impl Driver {
 
     fn tick(&mut self) {
         let now = self.now();
-        self.backoff.expire(now);
         let is_active = {
             let mut ledger = self.handle.ledger().lock();
             ledger.prune(now);
@@ -217,11 +225,15 @@ impl Driver {
             }
         }
         // Only the write is delayed. The node keeps following the roster, so its copy and its standing remain current.
-        if roster != found.roster && self.backoff.is_waiting() {
+        if roster == found.roster {
+            self.pacing.settled();
+            return Ok(());
+        }
+        if self.pacing.write_in(self.now()).is_some() {
             return Ok(());
         }
         let written = found.replace(link, &options.layout, &roster).await;
-        self.backoff.record(&written, self.now());
+        self.pacing.written(&written, self.now());
         written
     }
 
@@ -326,16 +338,19 @@ impl Driver {
 
     /// Admits the pending nodes that every holder now has to ask. The stored copy must match `roster`.
     fn sponsor(&mut self, roster: &mut Roster) {
-        let now = self.now();
+        let (now, own) = (self.now(), &self.handle.options().settings.node);
+        let sponsors = roster.nodes.iter().filter(|entry| entry.is_admitted && entry.departure.is_none());
+        let delay = self.pacing.sponsor_delay(sponsors.take_while(|entry| entry.node != *own).count());
         let wait = |entry: &Entry| {
             let key = (entry.node.clone(), entry.peer.identity);
-            let admits_at = || self.handle.ledger().lock().admits_at(Duration::from_millis(entry.promise_ms));
+            let longest = Duration::from_millis(entry.promise_ms);
+            let admits_at = || self.handle.ledger().lock().admits_at(longest).max(now) + delay;
             let at = self.sponsored.get(&key).copied().unwrap_or_else(admits_at);
             (key, at)
         };
         self.sponsored = roster.nodes.iter().filter(|entry| !entry.is_admitted).map(wait).collect();
         for ((node, _), _) in self.sponsored.iter().filter(|(_, at)| **at <= now) {
-            roster.admit(&self.handle.options().settings.node, node);
+            roster.admit(own, node);
         }
     }
 
@@ -374,8 +389,12 @@ fn rejoined<'a>(previous: &Roster, roster: &'a Roster) -> impl Iterator<Item = &
     roster.nodes.iter().filter(is_new).map(|entry| &entry.node)
 }
 
-/// Waits for the next version of the roster. Returns `None` when the session ends, and waits forever without a session.
-async fn next(follower: Option<&mut NodeFollower>) -> Option<Found> {
+/// Waits for `pause`, and then for the next version of the roster. Returns `None` when the session ends, and waits forever without a
+/// session.
+async fn next(follower: Option<&mut NodeFollower>, pause: Duration) -> Option<Found> {
+    if !pause.is_zero() {
+        sleep(pause).await;
+    }
     match follower {
         Some(follower) => follower.next().await.ok().map(|node| Found::decode(node.as_ref())),
         None => std::future::pending().await,

@@ -3,15 +3,17 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Instant, Jitter};
 use promises::{Access, Ledger, ROSTER_MAX, Roster, SharedLedger, Standing};
 use proto::failsafe::{FailsafeStatus, Peers, PromiseRequest, PromiseResponse};
 use proto::{ClusterId, NodeId, level};
 use tokio::sync::{Notify, watch};
 
+use crate::batch::Batches;
+use crate::checks::Checks;
 use crate::options::{Observation, Options, Session};
 use crate::store::{Found, StoreError};
-use crate::verify::Verified;
+use crate::verify::Membership;
 
 /// The number of attempts to change the roster while other nodes are changing it.
 const TRIES_MAX: usize = 8;
@@ -33,7 +35,6 @@ pub(crate) struct Published {
     /// True while the node cannot read its file, and therefore takes over nothing.
     pub(crate) is_unread: bool,
     pub(crate) disk_error: Option<String>,
-    pub(crate) verified: Option<Verified>,
     /// The reason why the latest request for promises failed, and the time of the request.
     pub(crate) failure: Option<(String, Instant)>,
     /// The address of the leader that responded to the latest request.
@@ -52,9 +53,12 @@ struct Shared {
     options: Options,
     ledger: SharedLedger,
     observed: watch::Sender<Observed>,
-    /// Signals that the last verification may be outdated.
+    /// Signals that the checks of other nodes may be outdated.
     changes: Notify,
     published: Mutex<Published>,
+    /// Locked after `published`, if both are.
+    checks: Mutex<Checks>,
+    batches: Batches,
 }
 
 /// Access to failsafe mode on this node. Cheap to clone.
@@ -65,6 +69,8 @@ impl Handle {
     pub(crate) fn new(options: Options) -> Self {
         let ledger = SharedLedger::new(Ledger::new(options.settings.clone()));
         Self(Arc::new(Shared {
+            checks: Mutex::new(Checks::new(Jitter::from_seed(options.identity.into()))),
+            batches: Batches::default(),
             options,
             ledger,
             observed: watch::Sender::default(),
@@ -120,6 +126,19 @@ impl Handle {
         self.published().leader.clone()
     }
 
+    /// Records whether this node is waiting for ZooKeeper. While it is, the other nodes are checked more often.
+    pub fn set_disconnected(&self, is_disconnected: bool) {
+        if self.checks().set_disconnected(is_disconnected, self.options().clock.now()) {
+            self.changes().notify_one();
+        }
+    }
+
+    /// Returns true if this node is waiting for ZooKeeper, most nodes on its roster respond, and none of them serves as the leader.
+    pub fn is_outage(&self) -> bool {
+        let has_roster = self.ledger().lock().roster().is_some_and(|(_, peers)| peers.len() <= ROSTER_MAX);
+        has_roster && self.checks().is_outage(self.options().clock.now())
+    }
+
     /// Removes a node from the roster because the operator has stated that it is powered off. Does nothing if the listed node is
     /// a member, or if none is listed.
     ///
@@ -156,6 +175,7 @@ impl Handle {
             status.active = ledger.is_active(now);
             (ledger.roster().map(|(_, peers)| peers.clone()), ledger.is_rolled_back())
         };
+        let membership = Membership::of(self);
         let published = self.published();
         let entries = || published.roster.nodes.iter();
         let has_level = published.level.is_none_or(|level| level >= level::THIRD);
@@ -169,11 +189,11 @@ impl Handle {
         status.awaited.clone_from(&published.awaited);
         let off = level::names(entries().filter(|it| it.is_off).map(|it| &it.node));
         let failure = published.failure.as_ref().filter(|(_, at)| now.since(*at) < FAILURE_SHOWN);
-        let verified = match (&copy, &published.verified) {
+        let verified = match (&copy, &membership) {
             (None, _) => Some("this node has not joined the roster yet".to_owned()),
-            (Some(peers), _) if peers.len() == 1 => None,
-            (Some(peers), Some(verified)) if verified.peers == *peers => verified.problem.clone(),
-            (Some(_), _) => Some("the other nodes have not confirmed the roster yet".to_owned()),
+            (Some(_), membership) => {
+                membership.as_ref().and_then(|it| self.checks().problem(&it.others, now))
+            }
         };
         let problems = [
             is_replaced.then(|| "ZooKeeper now contains a different cluster".to_owned()),
@@ -196,6 +216,20 @@ impl Handle {
 
     pub(crate) fn published(&self) -> MutexGuard<'_, Published> {
         self.0.published.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn checks(&self) -> MutexGuard<'_, Checks> {
+        self.0.checks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the nodes to check.
+    pub(crate) fn update_checks(&self, others: &Peers) {
+        let published = self.published();
+        self.checks().update(others, &published.roster, self.options().clock.now());
+    }
+
+    pub(crate) fn batches(&self) -> &Batches {
+        &self.0.batches
     }
 
     pub(crate) fn observations(&self) -> watch::Receiver<Observed> {

@@ -23,13 +23,15 @@
 //! promises.
 
 mod asking;
-mod backoff;
+mod batch;
+mod checks;
 mod driver;
 mod file;
 mod handle;
 mod leave;
 mod local;
 mod options;
+mod pacing;
 mod phase;
 mod revision;
 mod store;

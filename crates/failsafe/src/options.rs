@@ -55,8 +55,8 @@ pub trait Transport: Debug + Send + Sync {
         request: PromiseRequest,
     ) -> BoxFuture<'a, Result<PromiseResponse, String>>;
 
-    /// Closes the connection to `address` after a request has failed or timed out.
-    fn disconnect(&self, address: &str);
+    /// Reports that a request to `address` has had no response for so long that its connection may be stuck.
+    fn timed_out(&self, address: &str);
 }
 
 /// The state of the node that failsafe mode depends on.

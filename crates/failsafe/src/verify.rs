@@ -1,71 +1,94 @@
-//! Verifies at intervals that every node on the roster could promise, so that the status reports a problem before an outage.
+//! Sends the [checks](crate::checks) of the other nodes, so that the status reports a problem before an outage.
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::future::OptionFuture;
+use futures::stream::FuturesUnordered;
 use promises::ROSTER_MAX;
-use proto::ClusterId;
-use proto::failsafe::{Peers, PromiseRequest};
+use proto::failsafe::{Peer, Peers, PromiseRequest};
+use proto::{ClusterId, NodeId};
 use tokio::time::{sleep, timeout};
 
-use crate::asking::TIMEOUT;
+use crate::checks::{Check, Outcome};
 use crate::handle::Handle;
 
-/// The interval between two verifications, for each started group of [`GROUP`] nodes. It bounds the age of the result.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which a check remains pending. A late response fails the check, but proves that the connection works.
+const PENDING_MAX: Duration = Duration::from_secs(9);
 
-/// The shortest such interval, which applies after a failure or a change of the roster.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
-
-/// The number of nodes that may be queried in one [`INTERVAL`].
-const GROUP: usize = 20;
-
-/// The result of a verification.
-#[derive(Debug)]
-pub(crate) struct Verified {
-    /// The copy of the roster to which the result applies.
-    pub(crate) peers: Peers,
-    pub(crate) problem: Option<String>,
+/// A copy of the roster, divided into this node and the others.
+pub(crate) struct Membership {
+    cluster: ClusterId,
+    own: Option<Peer>,
+    pub(crate) others: Peers,
 }
 
-/// Publishes the results of verifications. Never returns.
-pub(crate) async fn run(handle: &Handle) {
-    let mut pause = INTERVAL_MIN;
-    loop {
+impl Membership {
+    /// Returns the current copy, unless the node has none or failsafe mode cannot work with it.
+    pub(crate) fn of(handle: &Handle) -> Option<Self> {
         let copy = handle.ledger().lock().roster().cloned();
-        let Some((cluster, peers)) = copy.filter(|(_, peers)| (2..=ROSTER_MAX).contains(&peers.len())) else {
-            handle.changes().notified().await;
-            continue;
-        };
-        let groups = u32::try_from(peers.len().div_ceil(GROUP)).unwrap_or(u32::MAX);
-        let problem = find_problem(handle, cluster, &peers).await;
-        pause = if problem.is_some() { (pause * 2).min(INTERVAL) } else { INTERVAL_MIN };
-        let interval = if problem.is_some() { pause } else { INTERVAL };
-        handle.published().verified = Some(Verified { peers, problem });
-        sleep(INTERVAL_MIN * groups).await;
-        if timeout(interval * groups, handle.changes().notified()).await.is_ok() {
-            pause = INTERVAL_MIN;
+        let (cluster, mut others) = copy.filter(|(_, peers)| peers.len() <= ROSTER_MAX)?;
+        let own = others.remove(&handle.options().settings.node);
+        Some(Self { cluster, own, others })
+    }
+
+    /// Returns a request without subjects that omits this node. A node that takes part, and has the same roster, names exactly this
+    /// node as missing. The request has no effect on the promises of any release.
+    fn request(&self) -> PromiseRequest {
+        let asked = self.others.iter().map(|(node, peer)| (node.clone(), peer.identity)).collect();
+        PromiseRequest {
+            cluster: self.cluster,
+            asked,
+            is_binding: false,
+            subjects: Vec::new(),
+            attempts: None,
         }
     }
 }
 
-/// Sends a request without subjects that omits this node. A node that takes part, and has the same roster, names exactly this node
-/// as missing. The request has no effect on the promises of any release.
-async fn find_problem(handle: &Handle, cluster: ClusterId, peers: &Peers) -> Option<String> {
-    let own = &handle.options().settings.node;
-    let others = || peers.iter().filter(|(node, _)| *node != own);
-    let asked = others().map(|(node, peer)| (node.clone(), peer.identity)).collect();
-    let request = &PromiseRequest { cluster, asked, is_binding: false, subjects: Vec::new(), attempts: None };
-    let problems = others().map(|(node, peer)| async move {
-        let unasked = match handle.send(node, &peer.address, request, TIMEOUT).await {
-            Ok(response) => response.unasked,
-            Err(denial) => return Some(denial.reason),
-        };
-        if unasked.is_empty() {
-            return Some(format!("{node} has no copy of the roster that lists {own}"));
+/// Sends checks when they are due, and publishes their results. Never returns.
+pub(crate) async fn run(handle: &Handle) {
+    let clock = &handle.options().clock;
+    let mut pending = FuturesUnordered::new();
+    loop {
+        let copy = Membership::of(handle);
+        handle.update_checks(copy.as_ref().map_or(&Peers::new(), |copy| &copy.others));
+        loop {
+            let due_at = handle.checks().due_at();
+            tokio::select! {
+                () = handle.changes().notified() => break,
+                Some((check, outcome)) = pending.next() => handle.checks().finish(&check, outcome, clock.now()),
+                Some(()) = OptionFuture::from(due_at.map(|at| sleep(at.since(clock.now())))) => {
+                    let check = handle.checks().start(clock.now());
+                    if let (Some(check), Some(copy)) = (check, &copy) {
+                        pending.push(send(handle, check, copy.request(), copy.own.clone()));
+                    }
+                }
+            }
         }
-        (unasked.len() > 1 || unasked.get(own) != peers.get(own))
-            .then(|| format!("{node} has a different roster"))
-    });
-    join_all(problems).await.into_iter().flatten().next()
+    }
+}
+
+async fn send(handle: &Handle, check: Check, request: PromiseRequest, own: Option<Peer>) -> (Check, Outcome) {
+    let options = handle.options();
+    let outcome = match timeout(PENDING_MAX, handle.send(&check.node, &check.address, request)).await {
+        Ok(Ok(response)) => Outcome::Responded {
+            is_serving: response.is_serving,
+            problem: difference(&check.node, &response.unasked, &options.settings.node, own.as_ref()),
+        },
+        Ok(Err(denial)) => Outcome::Silent(denial.reason),
+        Err(_) => {
+            options.transport.timed_out(&check.address);
+            Outcome::timed_out(&check.node)
+        }
+    };
+    (check, outcome)
+}
+
+/// Describes how the copy of `node`, which has named `unasked` as missing, differs from that of this node.
+fn difference(node: &NodeId, unasked: &Peers, own_name: &NodeId, own: Option<&Peer>) -> Option<String> {
+    if unasked.is_empty() {
+        return Some(format!("{node} has no copy of the roster that lists {own_name}"));
+    }
+    (unasked.len() > 1 || unasked.get(own_name) != own).then(|| format!("{node} has a different roster"))
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use client::net::Peers;
+use client::net::{Peers, forget_if_silent};
 use futures::future::BoxFuture;
 use proto::Incarnation;
 use proto::failsafe::{FailsafeStatus, PromiseRequest, PromiseResponse};
+use proto::hello::Service;
 
 use crate::config::Config;
 use crate::node_state::NodeState;
@@ -39,7 +40,7 @@ pub(crate) fn status(failsafe: &failsafe::Handle, state: &NodeState) -> Failsafe
     status
 }
 
-/// Sends requests for promises. The pool must not be shared, so that they neither wait behind other calls nor disconnect them.
+/// Sends requests for promises. The pool must not be shared, so that they do not wait behind other calls.
 #[derive(Debug)]
 pub(crate) struct ToRoster(pub(crate) Peers);
 
@@ -55,7 +56,7 @@ impl failsafe::Transport for ToRoster {
         })
     }
 
-    fn disconnect(&self, address: &str) {
-        self.0.forget(address);
+    fn timed_out(&self, address: &str) {
+        forget_if_silent(&self.0, Service::Leader, address);
     }
 }

@@ -30,7 +30,6 @@ use crate::node_state::{NodeState, StateWatch};
 use crate::notifier::{self, NotifierHandle};
 use crate::outage::OutageProbe;
 use crate::progress::{self, Heartbeats};
-use crate::promising::ToRoster;
 use crate::reach::{CoordinationProbe, MemberProbe, Prober};
 use crate::reload::Reloader;
 use crate::run::{Exclusive, NodeTask, Servers};
@@ -68,6 +67,8 @@ pub(crate) struct Resources {
     pub(crate) clock: SharedClock,
     /// Without the encryption of nodes, which ZooKeeper does not speak.
     pub(crate) network: SharedNetwork,
+    /// The same for promises.
+    pub(crate) promise_network: SharedNetwork,
     pub(crate) net_identity: NetIdentity,
     pub(crate) listeners: Listeners,
     pub(crate) runtime: Arc<coord::ClientRuntime>,
@@ -91,7 +92,8 @@ impl Resources {
         let (publisher, node_state) = watch::channel(NodeState { hosts, ..NodeState::default() });
         let node_state = StateWatch(node_state);
         let peers = Peers::new(self.encryption.network(), self.net_identity.clone(), CONNECT_WITHIN);
-        let roster_peers = Peers::new(self.encryption.network(), self.net_identity.clone(), CONNECT_WITHIN);
+        let roster_network = self.encryption.over(Arc::clone(&self.promise_network));
+        let roster_peers = Peers::new(roster_network, self.net_identity.clone(), CONNECT_WITHIN);
         let membership = MembershipFeed::new(self.net_identity.clone());
         let marks = self.marks();
         let facts = watch::Sender::new(vips::facts(config));
@@ -149,8 +151,7 @@ impl Resources {
         });
 
         // Servers of incoming connections.
-        let to_roster = ToRoster(roster_peers.clone());
-        let outage = OutageProbe::new(node_state.clone(), failsafe.clone(), to_roster, Arc::clone(clock));
+        let outage = OutageProbe::new(node_state.clone(), failsafe.clone(), Arc::clone(clock));
         let prober = self.prober(&node_state, heartbeats, outage);
         let metrics =
             self.metrics(&node_state, &prober, settler.targets(), archive_handle.clone(), &failsafe);
@@ -237,6 +238,7 @@ impl Resources {
             clock: Arc::clone(clock),
             network: Arc::clone(&self.network),
             peers: peers.clone(),
+            requests: status::Requests::default(),
             node_state: node_state.clone(),
             gate: self.gate.clone(),
             encryption: self.encryption.clone(),

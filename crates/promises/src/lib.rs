@@ -17,6 +17,7 @@
 
 mod access;
 mod ledger;
+mod renewal;
 mod roster;
 mod round;
 mod succession;
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 pub use access::{Access, Promisers, Promises, SharedLedger};
 pub use ledger::{Blocked, Ledger, Settings, Standing};
+pub use renewal::Renewal;
 pub use roster::{Departure, Entry, Registration, Roster};
 pub use round::conclude;
 pub use succession::{Owner, Succession};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::{Instant, LogLimiter};
+use promises::Renewal;
 use proto::AttemptId;
 use proto::failsafe::Subject;
 
@@ -20,6 +21,8 @@ const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Failsafe {
     /// The time of the next request for promises, unless a leader responds before.
     request_at: Instant,
+    /// The duration of the latest grant or promise.
+    authority: Duration,
     /// True if the node was alone on the roster when the runner last checked.
     is_alone: bool,
     /// Set from the first request for promises until a leader responds.
@@ -35,7 +38,12 @@ struct Outage {
 
 impl Failsafe {
     pub(super) fn new(options: &Options, now: Instant) -> Self {
-        Self { request_at: now + silence_max(options), is_alone: is_alone(options), outage: None }
+        Self {
+            request_at: now + silence_max(options),
+            authority: Duration::ZERO,
+            is_alone: is_alone(options),
+            outage: None,
+        }
     }
 
     pub(super) const fn is_alone(&self) -> bool {
@@ -61,14 +69,14 @@ impl Driver {
         }
     }
 
-    /// Requests promises for the running attempts, once per heartbeat interval while no leader responds. A node that is alone
+    /// Requests promises for the running attempts, at intervals while no leader responds. A node that is alone
     /// renews their deadline itself, even if it passed while the machine was suspended.
     pub(super) fn request_promises(&mut self, now: Instant) {
         if self.promises_due_at().is_none_or(|at| now < at) {
             return;
         }
         let Some(access) = self.options.failsafe.clone() else { return };
-        self.failsafe.request_at = now + self.options.heartbeat;
+        self.failsafe.request_at = now + self.renewal().interval;
         if !self.failsafe.is_alone {
             // Another node may have taken over, and may have left the roster since.
             self.lapse_attempts(now);
@@ -104,14 +112,19 @@ impl Driver {
         // A leader may have abandoned an attempt whose deadline has passed, before the nodes promised.
         self.enforce_deadlines(now);
         match result {
-            Ok(until) => self.promised(attempts, until),
+            Ok(until) => {
+                self.failsafe.authority = until.since(now);
+                self.failsafe.request_at = self.failsafe.request_at.min(now + self.renewal().interval);
+                self.promised(attempts, until);
+            }
             Err(denial) => self.denied(attempts, &denial.into(), now),
         }
     }
 
-    /// Records that a leader has renewed the grant in response to the heartbeat that was sent at `sent`.
-    pub(super) fn leader_responded(&mut self, sent: Instant) {
-        self.failsafe.request_at = self.failsafe.request_at.max(sent + silence_max(&self.options));
+    /// Records that a leader has renewed the grant for `fence`, in response to the heartbeat that was sent at `sent`.
+    pub(super) fn leader_responded(&mut self, sent: Instant, fence: Duration) {
+        self.failsafe.authority = fence;
+        self.failsafe.request_at = sent + silence_max(&self.options) + self.renewal().offset;
         if self.failsafe.outage.take().is_some() {
             tracing::info!("a leader is responding again; no longer requesting promises");
         }
@@ -123,6 +136,12 @@ impl Driver {
         if std::mem::replace(&mut self.failsafe.is_alone, is_alone) != is_alone {
             self.live.values_mut().for_each(|live| live.deadline.set_alone(is_alone));
         }
+    }
+
+    fn renewal(&self) -> Renewal {
+        let ledger = self.options.failsafe.as_ref().map(|access| access.ledger.lock());
+        let roster = ledger.as_ref().and_then(|ledger| ledger.roster()).map(|(_, peers)| peers);
+        Renewal::of(&self.options.node, roster, self.options.heartbeat, self.failsafe.authority)
     }
 
     fn promised(&mut self, attempts: &[AttemptId], until: Instant) {
