@@ -2,6 +2,8 @@
 //!
 //! Segments bypass the session's write actor. The actor resolves each lost answer separately, but the log has to do it
 //! for a whole chain of segments.
+//!
+//! Reads accept late responses. A timeout would make a new leader read the whole log again from a server that is already slow.
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
@@ -33,13 +35,13 @@ impl Store for Link {
 
     fn sync(&self, path: &str) -> BoxFuture<'_, Result<(), ReadError>> {
         let path = path.to_owned();
-        async move { Link::sync(self, &path).await.map_err(read_error) }.boxed()
+        async move { Link::sync(&self.accepting_late_responses(), &path).await.map_err(read_error) }.boxed()
     }
 
     fn children(&self, path: &str) -> BoxFuture<'_, Result<Vec<String>, ReadError>> {
         let path = path.to_owned();
         async move {
-            match Link::children(self, &path).await {
+            match Link::children(&self.accepting_late_responses(), &path).await {
                 Err(CallError { failure: CallFailure::NoNode, .. }) => Ok(Vec::new()),
                 answer => answer.map_err(read_error),
             }
@@ -50,7 +52,7 @@ impl Store for Link {
     fn get(&self, path: &str) -> BoxFuture<'_, Result<Option<Stored>, ReadError>> {
         let path = path.to_owned();
         async move {
-            let node = Link::get(self, &path).await.map_err(read_error)?;
+            let node = Link::get(&self.accepting_late_responses(), &path).await.map_err(read_error)?;
             Ok(node.map(|node| Stored { data: node.data, version: node.stat.version }))
         }
         .boxed()

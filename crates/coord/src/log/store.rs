@@ -47,7 +47,7 @@ pub(crate) enum Why {
 /// Reason why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadError {
-    /// There was no connection or no answer in time. A retry may succeed.
+    /// The connection was lost before a response arrived. A retry may succeed.
     Lost,
     /// The session ended.
     Ended,

@@ -6,18 +6,15 @@
 
 use std::fmt;
 use std::task::Poll;
-use std::time::Duration;
 
+use clock::Backoff;
 use failpoints::Bug;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use zookeeper_client as zk;
 
-use super::link::connected;
+use super::link::{backoff, connected};
 use super::{CallError, CallFailure, Ended, Link, LinkState, Node, Stat};
-
-/// Pause before a failed read is repeated.
-const RETRY: Duration = Duration::from_millis(500);
 
 /// Reports the present state of one ZooKeeper node, and each later change.
 #[derive(Debug)]
@@ -27,7 +24,7 @@ pub struct NodeFollower {
 }
 
 impl NodeFollower {
-    pub(super) fn new(link: Link, path: String) -> Self {
+    pub(super) fn new(link: &Link, path: String) -> Self {
         Self { core: Core::new(link, path), seen: None }
     }
 
@@ -67,7 +64,7 @@ pub struct ChildrenFollower {
 }
 
 impl ChildrenFollower {
-    pub(super) fn new(link: Link, path: String) -> Self {
+    pub(super) fn new(link: &Link, path: String) -> Self {
         Self { core: Core::new(link, path), seen: None }
     }
 
@@ -101,6 +98,7 @@ struct Core {
     armed: Option<BoxFuture<'static, ()>>,
     /// True if changes are no longer noticed, because the failpoint [`Bug::WatchNotRearmed`] simulates this fault.
     ignores_events: bool,
+    backoff: Backoff,
 }
 
 impl fmt::Debug for Core {
@@ -113,9 +111,11 @@ impl fmt::Debug for Core {
 }
 
 impl Core {
-    fn new(link: Link, path: String) -> Self {
+    fn new(link: &Link, path: String) -> Self {
         let state = link.state();
-        Self { link, path, state, synced: None, armed: None, ignores_events: false }
+        let backoff = backoff(link.session_id());
+        let link = link.accepting_late_responses();
+        Self { link, path, state, synced: None, armed: None, ignores_events: false, backoff }
     }
 
     /// Waits until the node has to be read: at the start, after ZooKeeper has reported a change, and after a reconnect.
@@ -159,7 +159,10 @@ impl Core {
     /// Returns the value of an answered call; `None` if the call failed and has to be repeated.
     async fn settle<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, Ended> {
         match answer {
-            Ok(value) => Ok(Some(value)),
+            Ok(value) => {
+                self.backoff.reset();
+                Ok(Some(value))
+            }
             Err(CallError { failure: CallFailure::Ended(ended), .. }) => Err(ended),
             Err(error @ CallError { failure: CallFailure::Deadline(_), .. }) => {
                 tracing::debug!(%error, "watch failed; retrying");
@@ -167,7 +170,7 @@ impl Core {
             }
             Err(error) => {
                 tracing::warn!(%error, "watch failed; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(self.backoff.next_delay()).await;
                 Ok(None)
             }
         }

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clock::{Instant, SharedClock};
+use clock::{Backoff, Instant, Jitter, SharedClock};
 use failpoints::{Bug, Failpoints};
 use lifecycle::{Mutex, StallDetector};
 use tokio::sync::watch;
@@ -20,6 +20,14 @@ use super::{SessionId, Stat};
 use crate::protection::{Access, NewNodes, Protection};
 use crate::write::{Submissions, actor};
 use crate::{ClientRuntime, Layout, Limit, Metrics, Op, OpResult, Options, Write, WriteError};
+
+/// Delays before a call that ZooKeeper has failed is repeated.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+
+/// Returns the delays for one retry loop of `session`, which differ from those of other sessions.
+pub(crate) const fn backoff(session: SessionId) -> Backoff {
+    BACKOFF.jittered(Jitter::from_seed(session.0 as u64))
+}
 
 /// Holds the session's ZooKeeper client until the session is closed. Other code may keep a handle on the client only
 /// for a moment, because the session cannot close while one exists.
@@ -40,6 +48,8 @@ impl Slot {
 #[derive(Clone)]
 pub struct Link {
     shared: Arc<Shared>,
+    /// See [`accepting_late_responses`](Self::accepting_late_responses).
+    accepts_late_responses: bool,
 }
 
 struct Shared {
@@ -105,6 +115,7 @@ pub(super) fn start(
             publish: publish.clone(),
             writes,
         }),
+        accepts_late_responses: false,
     };
     let monitor = Monitor {
         client: client.state_watcher(),
@@ -355,12 +366,12 @@ impl Link {
 
     /// Returns a follower that reports the present state of a node, and each later change.
     pub fn follow_node(&self, path: impl Into<String>) -> NodeFollower {
-        NodeFollower::new(self.clone(), path.into())
+        NodeFollower::new(self, path.into())
     }
 
     /// Returns a follower that reports the names of a node's children, and each later change.
     pub fn follow_children(&self, path: impl Into<String>) -> ChildrenFollower {
-        ChildrenFollower::new(self.clone(), path.into())
+        ChildrenFollower::new(self, path.into())
     }
 
     /// Commits all of `write.ops` or none. If the connection breaks before the answer arrives, reads the data to find
@@ -381,6 +392,15 @@ impl Link {
         within: Duration,
     ) -> impl Future<Output = Result<Vec<OpResult>, WriteError>> + Send + 'static {
         self.shared.writes.submit(write, within, self.state())
+    }
+
+    /// Returns a link whose calls outlast their deadline for as long as the connection lasts. It is for callers that would repeat
+    /// a call after a timeout.
+    ///
+    /// A server responds in order, so a repeated request can only add to its queue and finish later than the first. The wait
+    /// still ends, because the client drops a connection that has become silent.
+    pub(crate) fn accepting_late_responses(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), accepts_late_responses: true }
     }
 
     pub(crate) fn stalls(&self) -> &StallDetector {
@@ -477,11 +497,21 @@ impl Link {
         F: Future<Output = Result<T, zk::Error>>,
     {
         let deadline = self.shared.call_deadline;
-        let error = |failure| CallError { operation, path: path.to_owned(), failure };
-        match tokio::time::timeout(deadline, self.attempts(path, attempt)).await {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(failure)) => Err(error(failure)),
-            Err(_) => Err(error(CallFailure::Deadline(deadline))),
+        let result = tokio::select! {
+            biased;
+            result = self.attempts(path, attempt) => result,
+            () = self.call_expired() => Err(CallFailure::Deadline(deadline)),
+        };
+        result.map_err(|failure| CallError { operation, path: path.to_owned(), failure })
+    }
+
+    /// Waits until a call that begins now has timed out.
+    async fn call_expired(&self) {
+        tokio::time::sleep(self.shared.call_deadline).await;
+        let mut state = self.state();
+        let connection = state.borrow().connection();
+        if let Some(connection) = connection.filter(|_| self.accepts_late_responses) {
+            another(&mut state, connection).await;
         }
     }
 
@@ -505,7 +535,9 @@ impl Link {
                 Ok(value) => return Ok(value),
                 // The client reports a connection that timed out or was reset with an error of its own.
                 Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => {
-                    another(&mut state, connection).await
+                    let deadline = self.shared.call_deadline;
+                    let noticed = tokio::time::timeout(deadline, another(&mut state, connection)).await;
+                    noticed.map_err(|_| CallFailure::Deadline(deadline))?;
                 }
                 Err(zk::Error::NoNode) => return Err(CallFailure::NoNode),
                 Err(zk::Error::NoAuth) => return Err(CallFailure::NoAuth),

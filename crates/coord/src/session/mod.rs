@@ -15,7 +15,7 @@ pub use link::Link;
 pub use node::{Generation, Node, SessionId, Stat};
 pub use state::{Ended, LinkState};
 
-pub(crate) use link::{another, connected, over};
+pub(crate) use link::{another, backoff, connected, over};
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,11 +11,8 @@ use tokio_util::sync::CancellationToken;
 use zookeeper_client as zk;
 
 use super::SessionId;
-use super::link::Slot;
+use super::link::{Slot, backoff};
 use crate::protection::NewNodes;
-
-/// Pause before a failed attempt to identify the session of a new connection is repeated.
-const RETRY: Duration = Duration::from_millis(100);
 
 /// State of a ZooKeeper session, as far as this process knows. A disconnected session may still exist on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,6 +193,7 @@ fn verify(
     let mark = mark.to_owned();
     async move {
         let (true, Some(client)) = (connected, client) else { return std::future::pending().await };
+        let mut backoff = backoff(session);
         loop {
             match owner(&client, &mark, acls).await {
                 Ok(owner) if owner == session => return Ok(()),
@@ -220,7 +218,7 @@ fn verify(
                 Err(zk::Error::ConnectionLoss) => return std::future::pending().await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to verify the session ID; retrying");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }

@@ -32,7 +32,7 @@ use super::read_back::{WriteOutcome, read_back};
 use super::versions::{next_version, skip_wildcard};
 use super::{Done, Mode, Op, OpResult, QUEUE_MAX, Rejection, Reply, Request, Undo, Write, WriteError};
 use crate::limit::ClosedConnections;
-use crate::session::{another, connected, over};
+use crate::session::{another, backoff, connected, over};
 use crate::{Ended, Limit, Link, LinkState, Stat};
 
 /// Upper bound on writes that are sent before the first of them is answered.
@@ -44,9 +44,6 @@ const REQUEST_BYTES_MAX: usize = 1_000_000;
 
 /// Upper bound on the bytes that an op adds to a request, apart from its path and data.
 const OP_BYTES: usize = 96;
-
-/// Pause before a failed attempt to find out whether a write was done is repeated.
-const RETRY: Duration = Duration::from_millis(100);
 
 /// Upper bound on waiting for [`LinkState`] to show the loss of a connection that the ZooKeeper client has reported.
 const NOTICE: Duration = Duration::from_secs(1);
@@ -210,9 +207,10 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
         }
         // A timeout is no error: some lost answers do not come with a lost connection.
         let _ = tokio::time::timeout(NOTICE, another(&mut state, connection)).await;
+        let mut backoff = backoff(link.session_id());
         loop {
             connected(&mut state).await.map_err(WriteError::Ended)?;
-            match read_back(link, write).await {
+            match read_back(&link.accepting_late_responses(), write).await {
                 Ok(WriteOutcome::Done(results)) => {
                     tracing::info!(
                         on = write.read_back.path(),
@@ -223,7 +221,7 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
                 Ok(WriteOutcome::NotDone) => break,
                 Err(error) => {
                     tracing::warn!(%error, "failed to determine whether a write was applied; retrying");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }
@@ -261,14 +259,15 @@ fn op_bytes(op: &Op) -> usize {
 async fn undo(link: &Link, results: Vec<OpResult>) {
     for result in results {
         let OpResult::Created { path, .. } = result else { continue };
+        let mut backoff = backoff(link.session_id());
         loop {
-            match delete_own(link, &path).await {
+            match delete_own(&link.accepting_late_responses(), &path).await {
                 Ok(deleted) => {
                     tracing::warn!(%path, deleted, "undid a write that was applied after its caller abandoned it");
                     break;
                 }
                 Err(Refusal::Ended) => return,
-                Err(_) => tokio::time::sleep(RETRY).await,
+                Err(_) => tokio::time::sleep(backoff.next_delay()).await,
             }
         }
     }

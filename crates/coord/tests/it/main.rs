@@ -17,5 +17,6 @@ mod names;
 mod protection;
 mod session;
 mod settings;
+mod slow;
 mod unroutable;
 mod writes;
