@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clock::{Backoff, Jitter};
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted, Why};
 use proto::task::{TaskState, TaskView};
@@ -15,8 +16,8 @@ use super::{CALL_DEADLINE, CallError, Client, Task};
 const POLL: Duration = Duration::from_secs(10);
 /// Time without any answer after which waiting for a task fails. Long enough for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Pause before the next call if no node has answered.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Delays before the next call if no node has responded. A program may wait for many tasks, each with calls of its own.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
 /// Amount of output that one call asks for, in bytes.
 const CHUNK_BYTES: u32 = 256 * 1024;
 /// Largest output that can be read as a whole, in bytes.
@@ -233,11 +234,13 @@ impl Handle<'_> {
     ) -> Result<Option<TaskView>, CallError> {
         let deadline = Instant::now() + timeout;
         let (mut revision, mut answered) = (0, Instant::now());
+        let mut backoff = BACKOFF.jittered(Jitter::random());
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.client.watch(vec![(self.id, revision)], left.min(POLL)).await {
                 Ok(views) => {
                     answered = Instant::now();
+                    backoff.reset();
                     let unknown = || proto::message::task_not_found(self.id);
                     let view = views.into_iter().find(|view| view.id == self.id).ok_or_else(unknown)?;
                     revision = view.revision;
@@ -249,7 +252,7 @@ impl Handle<'_> {
                 Err(error)
                     if error.is_transient() && answered.elapsed() < PATIENCE + POLL + CALL_DEADLINE =>
                 {
-                    tokio::time::sleep(PAUSE.min(left)).await;
+                    tokio::time::sleep(backoff.next_delay().min(left)).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -14,6 +14,8 @@ mod command;
 mod handle;
 mod jobs;
 mod operate;
+#[cfg(test)]
+mod retry_tests;
 mod rpc;
 mod schedules;
 mod submit;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use clock::{Backoff, Jitter};
 use proto::api::{ApiClient, ApiError, ApiErrorKind, ListFilter, TaskPage, Why};
 use proto::level::is_older;
 use proto::runner::OutputChunk;
@@ -50,10 +53,8 @@ use crate::net::{ConnectError, Identity, Peers, SharedNetwork, Tcp, parse_client
 
 /// Timeout of connecting to one address. After it, the client tries the next address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
-/// First pause after no address could be connected to. The pause doubles up to [`PAUSE_MAX`].
-const PAUSE_FIRST: Duration = Duration::from_millis(25);
-/// Upper bound on the pause between attempts to connect.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Delays between attempts to connect, and between repetitions of a request.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));
 /// The default timeout for a call.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Upper bound on the time that a call tries to connect to a node. Short, because callers can simply try again.
@@ -351,9 +352,10 @@ impl Client {
     {
         let begun = Instant::now();
         let (mut lost_at, mut too_old) = (None, 0);
+        let mut backoff = backoff();
         loop {
             let reach_by = if lost_at.is_some() { patience.deadline } else { patience.reach_by };
-            let (address, api, release) = match self.reach(reach_by).await {
+            let Reached { turn, address, api, release } = match self.reach(reach_by).await {
                 Ok(reached) => reached,
                 Err(error) => {
                     return Err(match lost_at {
@@ -363,7 +365,7 @@ impl Client {
                 }
             };
             if is_older(&release, since) {
-                self.next_address();
+                self.next_address(turn);
                 too_old += 1;
                 if too_old < self.addresses.len() {
                     continue;
@@ -380,10 +382,11 @@ impl Client {
                     .into(),
                 });
             }
+            let sent = Instant::now();
             let mut context = tarpc::context::current();
             // A call that may be repeated does not wait long for one node, since another may answer.
             let by = match repeat {
-                Repeat::Yes => patience.attempt_deadline(Instant::now()),
+                Repeat::Yes => patience.attempt_deadline(sent),
                 Repeat::No => patience.deadline,
             };
             context.deadline = by.into_std();
@@ -393,7 +396,7 @@ impl Client {
             let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
             if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
                 // This node may be the only one that is cut off from the leader or from ZooKeeper.
-                self.next_address();
+                self.next_address(turn);
             }
             match response {
                 // "Nothing was done" is true of this attempt, but not of an earlier one whose answer was lost.
@@ -403,11 +406,15 @@ impl Client {
                 Ok(answer) => return Ok(answer?),
                 Err(error) => {
                     tracing::debug!(address, %error, "no response to a request");
-                    self.peers.forget(&address);
-                    self.next_address();
-                    if matches!(repeat, Repeat::No) || Instant::now() >= patience.deadline {
+                    net::forget_if_silent(&self.peers, proto::hello::Service::Api, &address);
+                    self.next_address(turn);
+                    // A node that accepts connections and closes them would otherwise get handshakes without pause. The time
+                    // that the attempt took counts toward the delay, so a timeout is followed by none.
+                    let retry_at = Instant::now().max(sent + backoff.next_delay());
+                    if matches!(repeat, Repeat::No) || retry_at >= patience.deadline {
                         return Err(CallError::NoAnswer { address, within: begun.elapsed() });
                     }
+                    tokio::time::sleep_until(retry_at).await;
                     lost_at = Some(address);
                 }
             }
@@ -418,18 +425,21 @@ impl Client {
     /// until `deadline`.
     ///
     /// Gives up at once if every address has an error that cannot pass by itself, such as another program on the port.
-    async fn reach(&self, deadline: Instant) -> Result<(String, ApiClient, Arc<str>), CallError> {
-        let mut pause = PAUSE_FIRST;
+    async fn reach(&self, deadline: Instant) -> Result<Reached, CallError> {
+        let mut backoff = backoff();
         let mut known = None;
         loop {
             let mut failures = Vec::new();
             for _ in 0..self.addresses.len() {
-                let address = &self.addresses[self.current.load(Ordering::Relaxed) % self.addresses.len()];
+                let turn = self.current.load(Ordering::Relaxed);
+                let address = &self.addresses[turn % self.addresses.len()];
                 // In the first round each address gets its full timeout, so that one that hangs does not use up the time of
                 // the others.
                 let until = if known.is_none() { Instant::now() + CONNECT_DEADLINE } else { deadline };
                 match tokio::time::timeout_at(until, self.peers.api_and_release(address)).await {
-                    Ok(Ok((api, release))) => return Ok((address.clone(), api, release)),
+                    Ok(Ok((api, release))) => {
+                        return Ok(Reached { turn, address: address.clone(), api, release });
+                    }
                     Ok(Err(error)) => failures.push(error),
                     Err(_) => match known {
                         None => failures.push(ConnectError::Deadline {
@@ -440,23 +450,39 @@ impl Client {
                         Some(failures) => return Err(CallError::Unreachable(Unreachable { failures })),
                     },
                 }
-                self.next_address();
+                self.next_address(turn);
             }
             let hopeless = failures.iter().all(|failure| {
                 matches!(failure, ConnectError::Stranger { .. } | ConnectError::Closed { .. })
             });
+            let pause = backoff.next_delay();
             if hopeless || Instant::now() + pause >= deadline {
                 return Err(CallError::Unreachable(Unreachable { failures }));
             }
             known = Some(failures);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
-    fn next_address(&self) {
-        self.current.fetch_add(1, Ordering::Relaxed);
+    /// Switches to the address after the one that failed in `turn`. Concurrent calls that fail together switch only once, so that
+    /// they neither skip a working node nor return to the failed one.
+    fn next_address(&self, turn: usize) {
+        self.current.fetch_max(turn.saturating_add(1), Ordering::Relaxed);
     }
+}
+
+/// A connection to one of a client's nodes.
+struct Reached {
+    /// The value of [`Client::current`] that selected the address.
+    turn: usize,
+    address: String,
+    api: ApiClient,
+    release: Arc<str>,
+}
+
+/// Returns the delays for one retry loop. They are jittered, because the clients of a node all lose it at the same time.
+fn backoff() -> Backoff {
+    BACKOFF.jittered(Jitter::random())
 }
 
 /// Whether a request may be sent again after its answer was lost.

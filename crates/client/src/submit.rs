@@ -9,7 +9,7 @@ use proto::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, TaskId};
 use tokio::time::Instant;
 
 use super::workers::release_for;
-use super::{ATTEMPT, CallError, Client, PAUSE_FIRST, PAUSE_MAX, Repeat, TimeLimits};
+use super::{ATTEMPT, CallError, Client, Repeat, TimeLimits, backoff};
 
 /// Timeout of one node's answer to a submission. Longer than for other calls, because ZooKeeper has to write the tasks to disk.
 const SUBMIT_ATTEMPT: Duration = Duration::from_secs(10);
@@ -64,8 +64,9 @@ impl Client {
         let begun = Instant::now();
         let deadline = begun + within;
         let mut answers: Vec<Option<Submitted>> = vec![None; tasks.len()];
-        let mut pause = PAUSE_FIRST;
+        let mut backoff = backoff();
         loop {
+            let pause = backoff.next_delay();
             let open: Vec<usize> = (0..tasks.len()).filter(|&i| !is_settled(answers[i].as_ref())).collect();
             if open.is_empty() {
                 break;
@@ -128,7 +129,6 @@ impl Client {
                 break;
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
         let unsent = || {
             Submitted::Refused(ApiError::new(

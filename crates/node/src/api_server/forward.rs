@@ -3,8 +3,10 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use clock::{Backoff, Jitter};
 use futures::future::{Either, select};
 use proto::api::{ApiClient, ApiError, ApiErrorKind, Via};
+use proto::hello::Service;
 use tarpc::client::RpcError;
 use tarpc::context::Context;
 
@@ -21,11 +23,10 @@ const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(15);
 /// answer needs an explanation soon. Syncs use it too, so that a worker can try another node before its lease expires.
 const LEADERLESS_READ_MAX: Duration = Duration::from_secs(2);
 
-/// First pause before a call is sent again, after the asked node answered that it is not the leader. The pause doubles up to
-/// [`ASK_AGAIN_MAX`].
-const ASK_AGAIN_FIRST: Duration = Duration::from_millis(2);
-/// Upper bound on the pause before a call is sent again.
-const ASK_AGAIN_MAX: Duration = Duration::from_millis(50);
+/// Delays before a call is sent again to a node that responded that it is not the leader. A change of leader ends the delay.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
+/// Time that is reserved for the last attempt of a call.
+const LAST_ATTEMPT: Duration = Duration::from_millis(50);
 
 /// Time for which responses of a former leader may still be in transit after another node has taken over.
 const LAST_RESPONSES: Duration = Duration::from_millis(500);
@@ -181,7 +182,7 @@ impl ApiServer {
         };
         if response.is_err() {
             // A request that is stuck in the connection would block all later ones.
-            self.options.peers.forget(address);
+            client::net::forget_if_silent(&self.options.peers, Service::Api, address);
         }
         relay(response, kind)
     }
@@ -228,15 +229,17 @@ fn nothing_done(kind: CallKind, trouble: &str) -> ApiError {
 }
 
 /// The pauses between the attempts of one call to reach the leader.
-pub(super) struct Backoff {
+pub(super) struct Retries {
     kind: CallKind,
     begun: Instant,
-    pause: Duration,
+    backoff: Backoff,
+    /// The leader's address after the previous pause.
+    leader: Option<String>,
 }
 
-impl Backoff {
+impl Retries {
     pub(super) fn new(kind: CallKind) -> Self {
-        Self { kind, begun: Instant::now(), pause: ASK_AGAIN_FIRST }
+        Self { kind, begun: Instant::now(), backoff: BACKOFF.jittered(Jitter::random()), leader: None }
     }
 
     /// Pauses after an attempt that failed with `error`. Fails immediately if no time remains for another attempt.
@@ -247,13 +250,23 @@ impl Backoff {
         error: ApiError,
     ) -> Result<(), ApiError> {
         let left = context.deadline.saturating_duration_since(Instant::now()).saturating_sub(RETURN_TRIP);
-        if left.min(self.kind.patience().saturating_sub(self.begun.elapsed())) <= self.pause {
+        let left = left.min(self.kind.patience().saturating_sub(self.begun.elapsed()));
+        if left <= LAST_ATTEMPT {
             // During an outage, a former leader's response does not name the cause.
             let cause = server.options.status.why_disconnected().unwrap_or(error.message);
             return Err(nothing_done(self.kind, &cause));
         }
-        tokio::time::sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(ASK_AGAIN_MAX);
+        let mut node_state = server.node_state.clone();
+        let new_leader = async {
+            while node_state.leader_address() == self.leader {
+                node_state.changed().await;
+            }
+        };
+        let delay = self.backoff.next_delay().min(left - LAST_ATTEMPT);
+        if tokio::time::timeout(delay, new_leader).await.is_ok() {
+            self.leader = node_state.leader_address();
+            self.backoff.reset();
+        }
         Ok(())
     }
 }
@@ -307,8 +320,8 @@ macro_rules! at_leader {
         $self:ident, $context:ident, $via:ident, $kind:ident,
         |$handle:pat_param| $here:expr, |$client:ident, $inner:ident| $there:expr
     ) => {{
-        use $crate::api_server::forward::{Backoff, CallKind, Leader};
-        let mut backoff = Backoff::new(CallKind::$kind);
+        use $crate::api_server::forward::{CallKind, Leader, Retries};
+        let mut retries = Retries::new(CallKind::$kind);
         loop {
             let response = match $self.leader(&$context, $via, CallKind::$kind).await? {
                 Leader::Here($handle) => $here.await,
@@ -319,7 +332,7 @@ macro_rules! at_leader {
             };
             match response {
                 Err(error) if error.kind == ApiErrorKind::NoLeader && $via == Via::Client => {
-                    backoff.wait(&$self, &$context, error).await?;
+                    Box::pin(retries.wait(&$self, &$context, error)).await?;
                 }
                 response => return response,
             }
