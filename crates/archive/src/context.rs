@@ -79,7 +79,11 @@ impl Context {
         Self {
             store,
             index,
-            health: Health::new(options.clock.clone(), options.metrics.failures.clone()),
+            health: Health::new(
+                options.clock.clone(),
+                options.metrics.failures.clone(),
+                clock::Jitter::random(),
+            ),
             blocking: Blocking::new(THREADS_MAX),
             cursor_file: Blocking::new(1),
             backlog: watch::Sender::new(None),

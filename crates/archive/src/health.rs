@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clock::{LogLimiter, SharedClock};
+use clock::{Backoff, Jitter, LogLimiter, SharedClock};
 use instruments::Counter;
 use lifecycle::Mutex;
 use proto::archive::ArchiveStatus;
 
-/// The delay after the first failure. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// The maximum delay between attempts. It is short because the backlog grows in the meantime.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The delays between attempts. The maximum is short because the backlog grows in the meantime.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// The minimum time between the warnings of one activity.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
@@ -53,11 +51,13 @@ pub(crate) struct Health {
     records: Mutex<BTreeMap<Activity, Record>>,
     clock: SharedClock,
     failures: Counter,
+    /// Spreads the retries of the nodes, which share the storage.
+    jitter: Mutex<Jitter>,
 }
 
 impl Health {
-    pub(crate) fn new(clock: SharedClock, failures: Counter) -> Self {
-        Self { records: Mutex::default(), clock, failures }
+    pub(crate) fn new(clock: SharedClock, failures: Counter, jitter: Jitter) -> Self {
+        Self { records: Mutex::default(), clock, failures, jitter: Mutex::new(jitter) }
     }
 
     /// Records a failure, and returns the delay before the next attempt.
@@ -79,7 +79,7 @@ impl Health {
             failure.is_logged = true;
             tracing::warn!(error = failure.message, suppressed, "failed to {}", activity.into_str());
         }
-        BACKOFF_MIN.saturating_mul(1 << (failure.count - 1).min(16)).min(BACKOFF_MAX)
+        self.jitter.lock().shorten(BACKOFF.delay_after(failure.count))
     }
 
     /// Records a success.
@@ -121,16 +121,18 @@ mod tests {
     #[test]
     fn activities_fail_and_recover_independently() {
         let clock = ManualClock::default();
-        let health = Health::new(Arc::new(clock.clone()), Counter::default());
+        let health = Health::new(Arc::new(clock.clone()), Counter::default(), Jitter::from_seed(1));
         let shown = || {
             let mut status = ArchiveStatus::default();
             health.report(&mut status);
             status.error.zip(status.failing_since_ms)
         };
-        let delays: Vec<_> = (0..7).map(|_| health.failed(Activity::Output, &"full").as_millis()).collect();
-        assert_eq!(delays, [250, 500, 1_000, 2_000, 4_000, 5_000, 5_000]);
+        for max in [250, 500, 1_000, 2_000, 4_000, 5_000, 5_000] {
+            let delay = health.failed(Activity::Output, &"full").as_millis();
+            assert!((max / 2..=max).contains(&delay), "{delay} ms of {max} ms");
+        }
         clock.advance(Duration::from_millis(9));
-        assert_eq!(health.failed(Activity::Tasks, &"denied"), BACKOFF_MIN);
+        assert!(health.failed(Activity::Tasks, &"denied") <= BACKOFF.delay_after(1));
         assert_eq!(shown(), Some(("denied".to_owned(), 0)));
         health.succeeded(Activity::Output);
         assert_eq!(shown(), Some(("denied".to_owned(), 9)));

@@ -7,6 +7,9 @@
 //! Attempts that failed because of their node, or were terminated by a graceful shutdown, are not charged to the task. [`Spared`]
 //! only counts how many there were in a row.
 
+use std::time::Duration;
+
+use clock::Backoff;
 use proto::task::{AttemptEnd, LostPolicy, Retries, TaskState};
 use task_store::Spared;
 
@@ -21,12 +24,9 @@ pub const FAULTS_MAX: u32 = 10;
 /// that a task that reboots its own node comes to an end.
 const STOPS_MAX: u32 = 16;
 
-/// Pause in milliseconds after the second consecutive attempt that ended through no fault of the task. It doubles with each
-/// further such attempt. After the first there is no pause, because another node may be able to run the task immediately.
-const SPARED_PAUSE_MS: u64 = 500;
-
-/// Upper bound on the pause after attempts that ended through no fault of the task, in milliseconds.
-const SPARED_PAUSE_MS_MAX: u64 = 30_000;
+/// Delays after consecutive attempts that ended through no fault of the task, beginning with the second. After the first there
+/// is no delay, because another node may be able to run the task immediately.
+const SPARED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
 pub fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
@@ -46,12 +46,9 @@ pub fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
 }
 
 fn spared_pause(in_a_row: u32, jitter: f64) -> Next {
-    match in_a_row.checked_sub(2) {
-        None => Next::Queue,
-        Some(doublings) => {
-            let pause = SPARED_PAUSE_MS.saturating_mul(1 << doublings.min(32)).min(SPARED_PAUSE_MS_MAX);
-            Next::Pause(shortened(pause, jitter))
-        }
+    match in_a_row.saturating_sub(1) {
+        0 => Next::Queue,
+        repeats => Next::Pause(shortened(SPARED_BACKOFF.delay_after(repeats).as_millis() as u64, jitter)),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::{CallError, Client};
+use clock::Backoff;
 use proto::api::ApiErrorKind;
 use proto::job::is_run;
 use proto::runner::OutputChunk;
@@ -22,10 +23,10 @@ use crate::exit::Exit;
 
 /// Upper bound on the output that one request returns, in bytes.
 const CHUNK_BYTES: u32 = 256 * 1024;
-/// Shortest pause between two requests, used while the task writes.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
 /// Longest pause between two requests, used while the task is silent.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses between two requests. They are shortest while the task writes.
+const POLLING: Backoff = Backoff::new(Duration::from_millis(50), PAUSE_MAX);
 /// Time that a task may wait for its start before the command shows the reason. The reason is checked again at this interval.
 const QUIET_FOR: Duration = Duration::from_secs(3);
 /// Longest wait for the rest of a task's output after the task has ended.
@@ -221,7 +222,9 @@ pub(super) async fn follow(
     let is_labeled = !prefix.text().is_empty();
     let mut outage = Outage::new(is_labeled);
     let mut printed = Printed { attempt: 0, offset: 0, complete: false };
-    let (mut revision, mut pause) = (0, PAUSE_FIRST);
+    let mut revision = 0;
+    let mut polling = POLLING;
+    let mut pause = polling.next_delay();
     let mut ended_since = None;
     let mut said = None;
     let mut waits = Waits::default();
@@ -311,7 +314,10 @@ pub(super) async fn follow(
         if view.state.is_final() && (printed.attempt == 0 || printed.complete) {
             return Ok(view);
         }
-        pause = if wrote { PAUSE_FIRST } else { (pause * 2).min(PAUSE_MAX) };
+        if wrote {
+            polling.reset();
+        }
+        pause = polling.next_delay();
     }
 }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use clock::Backoff;
 use proto::{Epoch, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,7 @@ pub struct HoldDown {
 impl HoldDown {
     /// Returns the time for which a node may not claim leadership after `count` consecutive failures.
     pub fn after(&self, count: u32) -> Duration {
-        self.first.saturating_mul(1 << count.saturating_sub(1).min(20)).min(self.max)
+        Backoff::new(self.first, self.max).delay_after(count)
     }
 }
 

@@ -2,7 +2,9 @@
 //! have left, and creates the member node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use clock::{Backoff, Jitter};
 use coord::{
     CallError, CallFailure, Hosts, Layout, Link, Mode, Op, OpResult, ReadBack, Rejection, Session, SessionId,
 };
@@ -24,9 +26,8 @@ use crate::record::{
 };
 use crate::rollback::{Verifier, VerifyError};
 
-/// First pause between two attempts. Each further pause is twice as long, up to [`PAUSE_MAX`].
-const PAUSE_FIRST: std::time::Duration = std::time::Duration::from_millis(100);
-const PAUSE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+/// Delays between attempts to connect or to join.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// This node's membership in the cluster, with the ZooKeeper session that it depends on.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ pub(crate) async fn connect(
 ) -> Result<Session, ConnectFailure> {
     let within = options.join_deadline;
     let deadline = Deadline::now() + within;
-    let mut pause = PAUSE_FIRST;
+    let mut backoff = BACKOFF.jittered(Jitter::from_seed(options.rng_seed));
     loop {
         let attempt = Session::connect(&options.coord, options.runtime.clone(), options.clock.clone());
         let failure = tokio::select! {
@@ -63,6 +64,7 @@ pub(crate) async fn connect(
                 Err(error) => error,
             },
         };
+        let pause = backoff.next_delay();
         if !failure.is_transient() || Deadline::now() + pause >= deadline {
             return Err(ConnectFailure::Failed { within, source: failure });
         }
@@ -71,7 +73,6 @@ pub(crate) async fn connect(
             () = cancel.cancelled() => return Err(ConnectFailure::Cancelled),
             () = sleep(pause) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
@@ -85,7 +86,7 @@ pub(crate) async fn join_first(
 ) -> Result<Membership, JoinFailure> {
     let within = options.join_deadline;
     let deadline = Deadline::now() + within;
-    let mut pause = PAUSE_FIRST;
+    let mut backoff = BACKOFF.jittered(Jitter::from_seed(options.rng_seed));
     let mut next = Some(session);
     loop {
         let inputs = JoinInputs { uuid: uuids.draw(), cluster: uuids.draw_cluster(), fenced: None };
@@ -94,6 +95,7 @@ pub(crate) async fn join_first(
             Err(JoinError::Cancelled) => return Err(JoinFailure::Cancelled),
             Err(error) => error,
         };
+        let pause = backoff.next_delay();
         // What a person has to solve is reported at once, and not at the deadline.
         if failure.barrier().is_some() || !failure.is_transient() || Deadline::now() + pause >= deadline {
             return Err(JoinFailure::Failed { within, source: failure });
@@ -103,7 +105,6 @@ pub(crate) async fn join_first(
             () = cancel.cancelled() => return Err(JoinFailure::Cancelled),
             () = sleep(pause) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

@@ -8,14 +8,13 @@
 
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Backoff, Instant};
 
 use crate::fault::Fault;
 
-/// Pause before the first check after a fault. Long enough for a missing file to come back if it was just being replaced.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Upper bound on the pause between two checks, each of which writes to the disk and starts a process.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// Delays before checks, each of which writes to the disk and starts a process. The first is long enough for a missing file to
+/// come back if it was just being replaced.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 /// Upper bound on the duration of a successful check. Shorter than the timeout of a start, so that a node that passes can start tasks.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,7 +25,7 @@ pub(crate) struct Fitness {
     fault: Option<(Fault, u64)>,
     /// Pause before the next check. Doubles until an attempt has started, so that a node that passes the checks but fails every
     /// start is checked less and less often.
-    pause: Duration,
+    backoff: Backoff,
     check_at: Option<Instant>,
     /// Deadline of the check that is running, if there is one.
     checking: Option<Instant>,
@@ -34,7 +33,7 @@ pub(crate) struct Fitness {
 
 impl Default for Fitness {
     fn default() -> Self {
-        Self { fault: None, pause: PAUSE, check_at: None, checking: None }
+        Self { fault: None, backoff: BACKOFF, check_at: None, checking: None }
     }
 }
 
@@ -50,15 +49,14 @@ impl Fitness {
     /// Schedules a check after a failure that did not end an attempt.
     pub(crate) fn suspect(&mut self, now: Instant) {
         if self.check_at.is_none() && !self.is_checking() {
-            self.check_at = Some(now + self.pause);
-            self.pause = (self.pause * 2).min(PAUSE_MAX);
+            self.check_at = Some(now + self.backoff.next_delay());
         }
     }
 
     /// Records that an attempt's program has started, so that the next fault begins with a short pause.
     pub(crate) fn began(&mut self) {
         if self.fault.is_none() {
-            self.pause = PAUSE;
+            self.backoff.reset();
         }
     }
 

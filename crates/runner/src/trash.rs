@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::Backoff;
 use lifecycle::Mutex;
 use proto::AttemptId;
 use removal::{Directory, Report};
@@ -30,10 +31,8 @@ use crate::store::{self, ATTEMPTS, REMOVED, TRASH, WORKSPACES};
 
 /// Number of entries removed from one tree before the next tree gets its turn: about a second of work.
 const SLICE_ENTRIES: u64 = 50_000;
-/// Pause before the first retry of a removal. Doubles with each retry.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Upper bound on the pause, and so on the time that a directory outlives the obstacle to its removal.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Delays between retries of a removal. Their maximum bounds the time that a directory outlives the obstacle to its removal.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Number of names tried for a tree in `trash/`. The first is taken only if an earlier attempt had the same id.
 const NAMES_MAX: u32 = 8;
 
@@ -138,19 +137,19 @@ impl Trash {
     pub(crate) async fn run(self: Arc<Self>, metrics: Metrics) -> Infallible {
         let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();
-        let (mut pause, mut retry_at) = (RETRY_PAUSE, time::Instant::now());
+        let mut backoff = BACKOFF;
+        let mut retry_at = time::Instant::now();
         loop {
             let retry = time::Instant::now() >= retry_at;
             let (trash, cancel) = (Arc::clone(&self), cancel.clone());
             let swept = blocking(move || Ok(trash.sweep(retry, &cancel))).await;
             metrics.set_unremovable(self.queue.lock().failed.values().sum());
             if swept.unwrap_or(true) {
-                pause = RETRY_PAUSE;
-                retry_at = retry_at.min(time::Instant::now() + pause);
+                backoff.reset();
+                retry_at = retry_at.min(time::Instant::now() + backoff.delay_after(1));
             }
             if retry {
-                retry_at = time::Instant::now() + pause;
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                retry_at = time::Instant::now() + backoff.next_delay();
             }
             let _ = time::timeout_at(retry_at, self.wake.notified()).await;
         }

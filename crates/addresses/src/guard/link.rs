@@ -7,6 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clock::Backoff;
 use proto::task::environment::is_withheld;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
@@ -18,17 +19,15 @@ use tokio_util::sync::CancellationToken;
 use super::wire::{Answer, Order, line};
 use super::{GuardProgram, Shared, Status};
 
-/// Shortest pause before the guard process is started again; doubles up to `RESTART_PAUSE_MAX`.
-const RESTART_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Longest pause before the guard process is started again.
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Delays before the guard process is restarted.
+const RESTART: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
 /// If the guard process ran at least this long, the next restart has the shortest pause again.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Upper bound on the time that the guard process gets to end by itself.
 const END_WITHIN: Duration = Duration::from_secs(1);
 /// Starts the guard process, and starts it again whenever it ends, until `stop` is cancelled.
 pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Shared>, stop: CancellationToken) {
-    let mut pause = RESTART_PAUSE_MIN;
+    let mut backoff = RESTART;
     loop {
         let began = Instant::now();
         let ended = match Link::start(&program, dry_run, &shared) {
@@ -40,14 +39,12 @@ pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Share
         let Some(why) = ended else { return };
         tracing::warn!("the address guard is down; restarting it: {why}");
         shared.status.send_replace(Status::Down(why));
-        pause = if began.elapsed() >= STABLE_AFTER {
-            RESTART_PAUSE_MIN
-        } else {
-            (pause * 2).min(RESTART_PAUSE_MAX)
-        };
+        if began.elapsed() >= STABLE_AFTER {
+            backoff.reset();
+        }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = time::sleep(pause) => {}
+            () = time::sleep(backoff.next_delay()) => {}
         }
     }
 }

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use clock::Backoff;
 use tokio::time::Instant;
 
 use super::core::Sealed;
 use crate::Limit;
 use crate::limit::ClosedConnections;
 
-/// First and longest pause before a segment that ZooKeeper has refused is sent again. The pause doubles each time,
-/// because somebody has to change a ZooKeeper setting first.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// Delays before a rejected segment is sent again. They are long, because an operator has to change a ZooKeeper setting first.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// Recent failures to write a segment, from which the pause before the next attempt follows.
 #[derive(Debug)]
 pub(super) struct Refusals {
     /// Time before which nothing is sent; `None` without a pause.
     until: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
     /// True if a connection broke before a segment was answered, and the log has not been read since.
     lost: bool,
     /// Position of the segment at which connections broke, and how many of them in a row.
@@ -26,7 +26,7 @@ pub(super) struct Refusals {
 
 impl Refusals {
     pub(super) fn new() -> Self {
-        Self { until: None, pause: PAUSE.0, lost: false, closed: (0, ClosedConnections::default()) }
+        Self { until: None, backoff: BACKOFF, lost: false, closed: (0, ClosedConnections::default()) }
     }
 
     /// End of the present pause in sending; `None` if there is none.
@@ -50,12 +50,9 @@ impl Refusals {
         if self.until().is_some() {
             return;
         }
-        tracing::error!(
-            "ZooKeeper rejected the next task log segment; retrying in {:?}: {limit}",
-            self.pause
-        );
-        self.until = Some(Instant::now() + self.pause);
-        self.pause = (self.pause * 2).min(PAUSE.1);
+        let delay = self.backoff.next_delay();
+        tracing::error!("ZooKeeper rejected the next task log segment; retrying in {delay:?}: {limit}");
+        self.until = Some(Instant::now() + delay);
     }
 
     /// Records that `unwritten` is the first segment which is not in the log after a connection broke. Returns the

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use clock::{Instant, WallMs};
+use clock::{Backoff, Instant, WallMs};
 use proto::notify::{Event, Notice};
 
 use crate::alert;
@@ -19,10 +19,8 @@ use crate::message::chat_capacity;
 use crate::target::{Method, Target};
 use crate::template::Template;
 
-/// The delay after the first failure. It doubles with each further one.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-/// The maximum backoff, and thus the longest delay after a receiver has recovered.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The delays after failures. Their maximum is also the longest delay after a receiver has recovered.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// The longest `Retry-After` that is honored.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// The time between two attempts to send a rejected notice.
@@ -256,13 +254,12 @@ impl Outbox {
 
     /// Postpones the next action after a failure.
     pub(crate) fn back_off(&mut self, cause: Cause, now: Instant) {
-        let backoff = BACKOFF_FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(BACKOFF_MAX);
         let requested = match cause {
             Cause::Unavailable(Some(delay)) => delay.min(RETRY_AFTER_MAX),
             Cause::Unavailable(None) | Cause::Rejected => Duration::ZERO,
         };
         self.failures = self.failures.saturating_add(1);
-        self.not_before = now + backoff.max(requested);
+        self.not_before = now + BACKOFF.delay_after(self.failures).max(requested);
     }
 }
 

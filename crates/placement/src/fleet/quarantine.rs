@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Backoff, Instant};
 use proto::NodeId;
 use proto::runner::NodeFault;
 
@@ -76,9 +76,9 @@ impl Quarantine {
     /// Returns true if a probe is due. `spare` is true if another node accepts tasks.
     pub(super) fn is_probe_due(&self, now: Instant, spare: impl FnOnce() -> bool) -> bool {
         let Some(active) = &self.active else { return false };
-        let pause = PAUSE * (1 << self.relapses.saturating_add(active.probes).min(16));
+        let failures = self.relapses.saturating_add(active.probes).saturating_add(1);
         let max = if active.probes == 0 && spare() { RELAPSE_PAUSE_MAX } else { PROBE_INTERVAL_MAX };
-        now.since(active.paused_at) >= pause.min(max)
+        now.since(active.paused_at) >= Backoff::new(PAUSE, max).delay_after(failures)
     }
 
     /// Records that a probe is sent now.

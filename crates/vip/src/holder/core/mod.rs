@@ -7,7 +7,7 @@ mod turn;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Backoff, Instant};
 use coord::LeaseState;
 use failpoints::{Bug, Failpoints};
 use proto::NodeId;
@@ -19,10 +19,8 @@ use super::{Assigned, Effect, Event, FAILSAFE_PROMISED, ServiceLedger, Session, 
 use crate::net::Foreign;
 use crate::store::Term;
 
-/// Time for which the node does not take or hold a service after a local failure (disk, network, kernel). Doubles with each
-/// further failure, up to `BACKOFF_MAX`.
-const BACKOFF: Duration = Duration::from_secs(5);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Time for which the node does not take or hold a service after a local failure (disk, network, kernel).
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 /// Upper bound on a write to the database on disk. If the disk is slower, another node takes the service over.
 const DISK_MAX: Duration = Duration::from_secs(3);
@@ -130,12 +128,12 @@ pub(crate) struct Core {
     unfit: Option<String>,
     /// Set after a local failure, while this node must not hold the service: the end of that time, and the failure.
     backoff: Option<(Instant, String)>,
-    backoff_next: Duration,
+    backoff_next: Backoff,
     stopping: bool,
     /// Last time at which the node was taking or holding the service.
     busy_until: Instant,
     take_not_before: Instant,
-    take_again: Duration,
+    take_again: Backoff,
     yielded: Option<(i64, Instant)>,
     state: State,
     /// Time and lifetime of the latest write of the addresses to the kernel; none once the addresses are certainly gone.
@@ -272,7 +270,7 @@ impl Core {
             Event::Assigned(assigned) => {
                 self.assigned = Some(assigned);
                 self.assigned_since = now;
-                self.take_again = TAKE_AGAIN;
+                self.take_again.reset();
                 // Earlier refusals concerned the previous assignment.
                 self.take_not_before = now;
             }
@@ -383,13 +381,12 @@ impl Core {
     /// Keeps the node from holding the service for a while, for this reason.
     fn back_off(&mut self, why: String, now: Instant) {
         self.effects.push_back(Effect::Note(why.clone()));
-        self.backoff = Some((now + self.backoff_next, why));
-        self.backoff_next = (self.backoff_next * 2).min(BACKOFF_MAX);
+        self.backoff = Some((now + self.backoff_next.next_delay(), why));
     }
 
     /// Makes the next failure start with the shortest pause again, after a success.
     fn reset_backoff(&mut self) {
-        self.backoff_next = BACKOFF;
+        self.backoff_next.reset();
     }
 
     fn injects(&self, bug: Bug) -> bool {

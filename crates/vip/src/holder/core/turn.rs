@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clock::Instant;
+use clock::{Backoff, Instant};
 use proto::NodeId;
 
 use super::tenure::Tenure;
@@ -14,9 +14,8 @@ use crate::store::Term;
 /// take the service gets it.
 const TURN: Duration = Duration::from_millis(300);
 
-/// Pause before a node asks for a service again after a refusal; doubles up to `TAKE_AGAIN_MAX`.
-pub(super) const TAKE_AGAIN: Duration = Duration::from_millis(50);
-const TAKE_AGAIN_MAX: Duration = Duration::from_secs(1);
+/// Delays before a node requests a service again after a rejection. They need no jitter, because [`TURN`] spreads the nodes.
+pub(super) const TAKE_AGAIN: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Time for which a node with a new session leaves a service to better nodes that are still absent. After an outage of the
 /// coordination service all nodes return at about the same time, and the first one would otherwise take everything.
@@ -44,7 +43,7 @@ impl Core {
         let State::Taking { mark, earliest, .. } = self.state else { return self.resumed(answer, now) };
         match answer {
             Ok(taken) => {
-                self.take_again = TAKE_AGAIN;
+                self.take_again.reset();
                 self.claimed(taken.term_version);
                 let tenure =
                     Tenure::new(ticket, &taken, mark, earliest, &self.settings.failpoints, self.grace);
@@ -62,8 +61,7 @@ impl Core {
 
     pub(super) fn take_later(&mut self, now: Instant) {
         self.state = State::Idle;
-        self.take_not_before = now + self.take_again;
-        self.take_again = (self.take_again * 2).min(TAKE_AGAIN_MAX);
+        self.take_not_before = now + self.take_again.next_delay();
     }
 
     /// Ends this node's hold on a service that it has released. For [`YIELD`], better nodes can take the service first.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use client::rpc;
+use clock::{Backoff, Jitter};
 use proto::runner::OutputChunk;
 use proto::task::TaskView;
 use tokio::time::Instant;
@@ -18,9 +19,10 @@ use crate::visitor::Visitor;
 const CHUNK_BYTES: u32 = 256 * 1024;
 /// Output that is searched for the beginning of its last lines, in chunks.
 const TAIL_CHUNKS_MAX: usize = 4;
-/// Shortest and longest pause between two questions for further output.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Delays between requests for further output.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// The number of times that a read is repeated while the attempt's node is overloaded. The delays add up to about two seconds.
+const OVERLOAD_RETRIES_MAX: u32 = 6;
 /// Time without an answer after which a reader gives up. Long enough for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Time for the rest of the output of an attempt that has ended.
@@ -38,7 +40,7 @@ pub(super) struct Reader {
     /// True if the attempt exists. If not, the task waits for its start.
     begun: bool,
     complete: bool,
-    pause: Duration,
+    polling: Backoff,
     failures: Failures,
     /// The time of the last output, or of the last check whether a silent attempt has ended.
     checked_at: Instant,
@@ -107,7 +109,7 @@ impl Reader {
             follow,
             begun: false,
             complete: false,
-            pause: PAUSE_FIRST,
+            polling: BACKOFF,
             failures: Failures::default(),
             checked_at: Instant::now(),
             has_ended: false,
@@ -228,7 +230,8 @@ impl Reader {
                     (self.begun, self.complete, self.failures) = (true, chunk.complete, Failures::default());
                     self.offset = chunk.offset + chunk.bytes.len() as u64;
                     if !chunk.bytes.is_empty() {
-                        (self.pause, self.checked_at) = (PAUSE_FIRST, Instant::now());
+                        self.polling.reset();
+                        self.checked_at = Instant::now();
                         return Some(Ok(chunk.bytes.into()));
                     }
                     self.complete = self.complete || !self.follow || self.is_abandoned().await;
@@ -257,9 +260,8 @@ impl Reader {
             if !self.complete {
                 tokio::select! {
                     () = ending.cancelled() => return broken("the node is stopping"),
-                    () = tokio::time::sleep(self.pause) => {}
+                    () = tokio::time::sleep(self.polling.next_delay()) => {}
                 }
-                self.pause = (self.pause * 2).min(PAUSE_MAX);
             }
         }
         None
@@ -277,15 +279,16 @@ impl Reader {
 
     /// Reads one chunk. Retries for a short time if the attempt's node is overloaded, which a burst of readers can cause.
     async fn chunk(&self, offset: u64, bytes_max: u32) -> Answer<OutputChunk> {
-        let mut pause = PAUSE_FIRST;
+        let mut backoff = BACKOFF.jittered(Jitter::random());
+        let mut retries = 0;
         loop {
             let (id, attempt) = (self.id.clone(), self.attempt);
             let chunk = self.visitor.ask(READ_WITHIN, rpc!(output(id, attempt, offset, bytes_max)));
             match chunk.await {
-                Err(problem) if problem.is_full() && pause <= PAUSE_MAX => tokio::time::sleep(pause).await,
+                Err(problem) if problem.is_full() && retries < OVERLOAD_RETRIES_MAX => retries += 1,
                 chunk => return chunk,
             }
-            pause *= 2;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }
