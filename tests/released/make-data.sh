@@ -1,12 +1,14 @@
 #!/bin/sh
 # Records a release's sample data, binary, SDKs and configuration template.
 # Usage: make-data.sh TASKD FOLDER, at the root of the release's checkout, with the ports 14001 and 14002 free.
+# FOLDER contains the static fixtures, and `python3` can import pydantic.
 set -eu
 program=$(realpath "$1")
 mkdir -p "$2"
 folder=$(realpath "$2")
 work=$(mktemp -d)
 export TASKD_ADDR=127.0.0.1:14001 TASKD_COORDINATION__EMBEDDED_LISTEN=127.0.0.1:14002 TASKD_VIP__BACKEND=dry-run
+export TASKD_NODE__SOCKET="$work/taskd.sock" TASKD_URL="unix:$work/taskd.sock" PYTHONPATH="$PWD/clients/python/src"
 taskd() { "$program" "$@"; }
 submit() { taskd task submit "$@"; }
 eventually() { for _ in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; return 1; }
@@ -17,8 +19,10 @@ start() {
   node=$!
   eventually taskd cluster status
 }
-stop() { kill $node && wait $node; }
-trap 'kill $node 2>/dev/null || true; rm -rf "$work"' EXIT
+stop() { kill $node && wait $node && node=; }
+stop_worker() { kill $worker && wait $worker && worker=; }
+trap 'kill ${worker:-} ${node:-} 2>/dev/null || true; rm -rf "$work"' EXIT
+(cd clients/typescript && npm ci --silent && npm run --silent prepack)
 
 # Tasks that are only in the archive.
 start
@@ -61,6 +65,12 @@ step.each = { command = ["echo", "{month}", "{item}"], for_each = "{steps.list}"
 [job.invoice]
 step.first = { command = ["true"] }
 step.charge = { kind = "shop.charge", payload = { args = ["acme", 7] }, retries = 2, after = ["first"] }
+[job.release]
+workspace = true
+step.build = { command = ["sh", "-c", "echo built > artifact"] }
+step.approve = { signal = "ship", after = ["build"] }
+step.ship = { command = ["cat", "artifact"], capture = "text", after = ["approve"] }
+step.tidy = { command = ["rm", "artifact"], undoes = "build" }
 [notify.ops]
 webhook = { secret = "ops-webhook" }
 events = ["failed"]
@@ -68,6 +78,41 @@ jobs = ["report"]
 END
 } >"$work/cluster.toml"
 taskd config apply "$work/cluster.toml"
+
+# A run that waits for an approval, with a file in its workspace.
+run=$(taskd job run release --name waiting-run)
+eventually shows "task why $run" ship
+
+# A paused kind and a finished backfill.
+taskd kind pause shop.paused --reason maintenance
+taskd schedule backfill second --from '2026-11-01 06:00' --to '2026-11-01 06:00'
+eventually shows 'schedule show second' '"succeeded": 1'
+
+# A workflow of each SDK that waits for its signal, a failure with its callback, and an outbox row that has not been relayed.
+mkdir -p "$work/app/node_modules"
+ln -s "$PWD/clients/typescript" "$work/app/node_modules/taskd-worker"
+cp "$folder/shop.py" "$folder/shop.mjs" "$work/app"
+cd "$work/app"
+python3 -c 'import shop; shop.outbox.create_table()'
+python3 -m taskd_worker run shop:app 2>>"$work/log" &
+worker=$!
+python=$(python3 -c 'import shop; print(shop.order.submit(7, None).id)')
+eventually shows "task why $python" delivered
+python3 -c 'import shop; shop.fail.submit()'
+eventually shows 'task list --state succeeded' shop.fail
+stop_worker
+node node_modules/taskd-worker/dist/cli.js run shop.mjs 2>>"$work/log" &
+worker=$!
+typescript=$(node --input-type=module --eval 'import { order } from "./shop.mjs"; console.log((await order.submit(7, null)).id)')
+eventually shows "task why $typescript" delivered
+stop_worker
+row=$(python3 -c '
+import sqlite3, shop
+with sqlite3.connect("shop.db") as connection:
+    print(shop.outbox.add(connection, shop.echo.step("relayed")).id)')
+printf '{"python": "%s", "typescript": "%s", "outbox": "%s"}\n' "$python" "$typescript" "$row" >"$folder/waiting.json"
+cp shop.db "$folder/shop.db"
+cd "$OLDPWD"
 
 # A finished run. Another run and a task wait for a worker of shop.py.
 taskd job run report --wait
@@ -85,5 +130,4 @@ xz --format=lzma -9e <"$program" >"$folder/taskd.lzma"
 cp etc/taskd.toml "$folder/taskd.toml"
 cp etc/taskd-node.service "$folder/taskd.service"
 cp docs/openapi.json "$folder/openapi.json"
-(cd clients/typescript && npm ci --silent && npm run --silent prepack)
 tar -czf "$folder/sdks.tar.gz" -C clients --exclude __pycache__ python/src typescript/dist typescript/package.json

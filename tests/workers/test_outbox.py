@@ -7,6 +7,7 @@ import lzma
 import multiprocessing
 import os
 import platform
+import shutil
 import signal
 import sqlite3
 import sys
@@ -24,7 +25,7 @@ from harness.outbox import COMMANDS, TARGETS, Ledger
 from harness.postgres import Postgres, start_pgbouncer
 from harness.processes import DEADLINE_S, ROOT, Process, free_port, is_running, poll, run
 from harness.proxy import Proxy
-from harness.sdks import SDKS, ClientError
+from harness.sdks import NPM_PACKAGE, SDKS, ClientError, Project, releases_with, unpack
 from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -136,6 +137,23 @@ def test_both_sdks_create_the_same_tables(
         for sdk in (first, *SDKS):
             ledger.call("create", sdk=sdk)
         assert ledger.states() == {}
+
+
+@pytest.mark.parametrize("release", releases_with("enqueue.py"), ids=os.path.basename)
+@pytest.mark.parametrize("sdk", SDKS)
+def test_a_row_of_a_released_sdk_is_relayed(
+    stack: contextlib.ExitStack, tmp_path: Path, postgres: Postgres, node: Node, release: Path, sdk: str
+) -> None:
+    """The released SDK creates the tables and adds the row."""
+    ledger = Ledger(stack, tmp_path, postgres, node.url, sdk)
+    released = Project(stack, tmp_path / "released", unpack(release / "sdks.tar.gz", tmp_path / "sdks"))
+    (released.directory / "node_modules/pg").symlink_to(NPM_PACKAGE / "node_modules/pg")
+    script = {"python": "enqueue.py", "typescript": "enqueue.mjs"}[sdk]
+    shutil.copy(release / script, released.directory)
+    row = released.script(script, node.url, SUITE_APP=ledger.app, SUITE_DATABASE=ledger.database)
+    ledger.start("run")
+    assert ledger.result(row.strip()) == "kept"
+    ledger.wait_for(sent=1)
 
 
 def test_handles_before_and_after_the_relay(ledger: Ledger, node: Node) -> None:

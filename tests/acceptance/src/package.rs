@@ -15,15 +15,16 @@ use tooling::workspace::{Profile, Workspace, prebuilt};
 use super::machines::{Debian, Machines};
 
 /// The releases from which nodes are upgraded. `guest.sh` names the same versions.
-pub(super) const RELEASES: [Release; 3] = [
+pub(super) const RELEASES: [Release; 4] = [
     Release { version: "0.1.0", fixtures: "tests/released/1" },
     Release { version: "0.2.0", fixtures: "tests/released/2" },
     Release { version: "0.3.0", fixtures: "tests/released/3" },
+    Release { version: "0.4.0", fixtures: "tests/released/4" },
 ];
 /// Begins a line with the end of a check.
 const RESULT: &str = "RESULT ";
 /// Number of checks in `guest.sh`. A script that ends early fails none of them.
-const CHECKS: usize = 31;
+const CHECKS: usize = 38;
 /// Longest that all checks may take; each release takes about two minutes on two busy cores.
 const CHECKED_WITHIN: Duration = Duration::from_secs(1_200);
 

@@ -1,4 +1,4 @@
-// The task `work` of `handlers.mjs`, written for the SDK of release 0.3. `released.py` is equivalent.
+// The task `work` of `handlers.mjs`, written for the SDK of release 0.4. `released.py` is equivalent.
 
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";

@@ -1,4 +1,4 @@
-"""The task `work` of `handlers.py`, written for the SDK of release 0.3. `released.mjs` is equivalent."""
+"""The task `work` of `handlers.py`, written for the SDK of release 0.4. `released.mjs` is equivalent."""
 
 import os
 import time

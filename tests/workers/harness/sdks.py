@@ -18,8 +18,6 @@ from .records import Execution, Records
 
 CLIENTS = ROOT / "clients"
 NPM_PACKAGE = CLIENTS / "typescript"
-# The fixtures of each release that has SDKs.
-RELEASES = sorted(path.parent for path in ROOT.glob("tests/released/*/sdks.tar.gz"))
 
 SDKS = ("python", "typescript")
 PROCESS_POOL = "process-pool"
@@ -32,6 +30,11 @@ Plan = dict[str, Any]
 
 def sdk_of(runtime: str) -> str:
     return "python" if runtime == PROCESS_POOL else runtime
+
+
+def releases_with(file: str) -> list[Path]:
+    """Returns the fixture directory of each release that has the file."""
+    return sorted(path.parent for path in ROOT.glob(f"tests/released/*/{file}"))
 
 
 def unpack(archive: Path, directory: Path) -> Path:
@@ -193,10 +196,12 @@ class Project:
         self.stack.callback(worker.process.close)
         return worker
 
-    def script(self, file: str, url: str) -> str:
-        """Runs a Python or JavaScript file in the project's directory, and returns its output."""
+    def script(self, file: str, url: str, cwd: Path | None = None, **env: str) -> str:
+        """Runs a Python or JavaScript file of the project, and returns its output."""
         interpreter = sys.executable if file.endswith(".py") else "node"
-        return run([interpreter, file], self.directory, self._environment(url, ""))
+        return run(
+            [interpreter, self.directory / file], cwd or self.directory, self._environment(url, "") | env
+        )
 
     def started(self, task: str, count: int = 1) -> Execution:
         """Waits until a task's handler has been called `count` times, and returns that call."""

@@ -106,5 +106,6 @@ $(runs; state "$first"; state "$second")" "^taskd $1" '^HEALTHY' "^daemon: $2\$"
 round_trip 0.1.0 taskd
 round_trip 0.2.0 root
 round_trip 0.3.0 root
+round_trip 0.4.0 root
 echo 'warnings of the nodes:'
 journalctl -u taskd-node --no-pager | grep -E 'WARN|ERROR|systemd.*ail' | tail -n 30

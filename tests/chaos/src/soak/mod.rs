@@ -1,7 +1,7 @@
 //! `cargo xtask faults --parts soak`: all workloads together on a production build, under random faults.
 //!
 //! ```text
-//!   0.3.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
+//!   0.4.0 ─► rolling upgrade ─► random faults ·································► drain ─► final checks
 //!   commands, schedules, virtual IPs, jobs, notifications, old and new workers ─┤
 //!                               cancellations, applications ────────────────────┤
 //! ```
@@ -57,7 +57,7 @@ use crate::node::Program;
 use crate::tasks::pipelines::{self, StopOnDrop};
 use crate::tasks::{self, TaskResults};
 
-const OLD_RELEASE: &str = "tests/released/3/taskd.lzma";
+const OLD_RELEASE: &str = "tests/released/4/taskd.lzma";
 /// The length from which resource usage is checked. In a shorter run, caches and logs are still filling up in the middle third.
 const JUDGED_FROM: Duration = Duration::from_secs(30 * 60);
 /// The shortest age limit of the archive. The suite must be able to read a file that an outage has delayed.
@@ -118,7 +118,7 @@ fn play(
     let sdks = Sdks::copy(root, &site)?;
     let (mut workers, submissions) = workers::prepare(&sdks)?;
     let journal = &Journal::create(dir)?;
-    journal.say(&format!("three nodes run 0.3.0; logs and samples are in {}", dir.display()));
+    journal.say(&format!("three nodes run 0.4.0; logs and samples are in {}", dir.display()));
     let loads = &Loads::start(&site, submissions, options.seed)?;
     let monitor = &Monitor::new(&site, loads, journal, options.length)?;
     monitor.follow(&site);
@@ -288,7 +288,7 @@ fn conclude(
         growing.into_iter().for_each(|text| journal.violation(text));
     }
     let table = format!(
-        "{}\nsoak of {} min from 0.3.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
+        "{}\nsoak of {} min from 0.4.0, seed {}: {}; {deleted} archive files expired; slowest stop {:.2} s; {verdict}; {} violations",
         levels.table(),
         options.length.as_secs() / 60,
         options.seed,

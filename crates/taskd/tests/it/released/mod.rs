@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `stored` | a data directory and a snapshot open, and everything in them is as it was |
 //! | `archive` | archived tasks and their output are readable, also after a rollback |
+//! | `workspace` | a waiting run continues with its files |
 //! | `flags` | every command and flag is there, and means the same |
 //! | `configuration` | every key is accepted, from a file and from the environment |
 //! | `http` | every route, parameter, status and JSON field of the HTTP API is there, and no request needs more |
@@ -37,3 +38,4 @@ pub(crate) mod release;
 mod session;
 pub(crate) mod stored;
 mod upgrade;
+mod workspace;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use lzma_rust2::LzmaReader;
 
-use crate::support::node::taskd;
+use crate::support::node::{TASKD, taskd};
 
 /// One release.
 #[derive(Debug)]
@@ -40,6 +40,11 @@ impl Release {
 
     pub(crate) fn has_archive(&self) -> bool {
         self.level() >= proto::level::THIRD
+    }
+
+    /// Returns true if `program`, which is the release's binary or the current one, is at least release 0.4.0.
+    pub(crate) fn is_fourth_or_later(&self, program: &Path) -> bool {
+        program == Path::new(TASKD) || self.level() >= proto::level::FOURTH
     }
 
     /// The release's version, such as `0.2.0`.

@@ -26,7 +26,7 @@ eventually() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; return 1
 /// Runs the release's session with the command line `program` on a cluster of `daemon`s.
 pub(crate) async fn play(release: &Release, program: &Path, daemon: &Path) -> Vec<Answer> {
     let cluster = stored::restore(release, daemon, 2).await;
-    if daemon == Path::new(TASKD) {
+    if release.is_fourth_or_later(daemon) {
         // The script expects a running cluster, but a restored one first lets the old nodes give up their virtual IPs.
         reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [] })).await;
     }

@@ -282,8 +282,8 @@ pub(crate) async fn restore(release: &Release, program: &Path, nodes: usize) -> 
         config.set("coordination.session_timeout", "\"6s\"");
     });
     let mut cluster = cluster.await;
-    // The answers of a release were recorded without the archive, whose loss it did not notice.
-    if release.has_archive() && program == Path::new(TASKD) {
+    // The answers of release 3 were recorded without the archive, whose loss it did not notice.
+    if release.has_archive() && release.is_fourth_or_later(program) {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(release.path("data.tar.gz")).arg("-C").arg(cluster.dir.path());
         tar.args(["--no-same-owner", "--strip-components=1", "data/archive"]);
