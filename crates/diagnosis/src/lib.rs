@@ -60,4 +60,5 @@ pub use members::{adopt_members, merge_response};
 pub use message::{MemberNote, MemberRole};
 pub use notifications::target_problems;
 pub use remedy::is_plain;
+pub use stalls::STARVED_COMPONENT;
 pub use summary::{complete, why_no_leader};

@@ -14,13 +14,31 @@ use crate::phrases::span;
 /// The automatic response to each of these failures.
 const HANDOVER: &str = "the leader will transfer leadership if another node is healthier";
 
+/// The name under which a node that is starved of CPU time lists itself among its stalled components.
+pub const STARVED_COMPONENT: &str = "process";
+
+/// Returns a finding if any node is starved of CPU time. It applies with and without a leader.
+pub(crate) fn starvation(input: &StatusInput) -> Option<Finding> {
+    let starved = || {
+        let nodes = input.stalls.components.iter();
+        nodes.filter_map(|(node, components)| Some((node, *components.get(STARVED_COMPONENT)?)))
+    };
+    let since = span(Duration::from_millis(starved().map(|(_, ms)| ms).max()?));
+    let nodes = names(starved().map(|(node, _)| node));
+    let verb = if starved().count() == 1 { "has" } else { "have" };
+    Some(Finding::new(
+        format!("{nodes} {verb} been starved of CPU time for {since}"),
+        format!("check the load, the CPU limit and the swap use of {nodes}; no restart is needed"),
+    ))
+}
+
 /// Returns a finding for each kind of failure that the leader reports, and for each stalled component.
 pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let Some((leader, _)) = input.serving_leader() else { return Vec::new() };
     let stalls = &input.stalls;
     let lasting = |ms| span(Duration::from_millis(ms));
     let path = format!("the network between {leader} and ZooKeeper (MTU, packet loss, bandwidth)");
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(starvation(input));
     found.extend(stalls.commit_ms.map(|ms| {
         Finding::new(
             format!(
@@ -63,7 +81,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         ));
     }
     for (node, components) in &stalls.components {
-        found.extend(components.iter().map(|(component, ms)| {
+        let components = components.iter().filter(|(component, _)| *component != STARVED_COMPONENT);
+        found.extend(components.map(|(component, ms)| {
             Finding::new(
                 format!("the {component} component on {node} has made no progress for {}", lasting(*ms)),
                 format!("on {node}: check the log, and restart taskd"),

@@ -74,7 +74,9 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
             Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
             _ => String::new(),
         };
-        let summary = format!("NO LEADER{known_here}{span}: {words}");
+        let starved =
+            crate::stalls::starvation(input).map(|it| format!("; {}", it.words)).unwrap_or_default();
+        let summary = format!("NO LEADER{known_here}{span}: {words}{starved}");
         return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
     };
     let count = input.members.len();

@@ -50,6 +50,8 @@ pub(crate) struct NodeState {
     pub(crate) ending: Option<Ending>,
     /// The component that blocks its thread. `None` if no component does.
     pub(crate) wedged: Option<Wedged>,
+    /// The time since which this node has been starved of CPU time, if it is.
+    pub(crate) starved_since: Option<Instant>,
     /// Number of failed attempts to join the cluster since this node last joined it.
     pub(crate) joins_failed: u32,
     /// Handle of the runner, which executes tasks. `None` until it has started.

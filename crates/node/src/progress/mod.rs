@@ -126,7 +126,9 @@ impl Monitor {
             stalls.commit_ms = beyond(uncommitted, reachability::FAILS_AFTER);
             stalls.requests_ms = beyond(unanswered, STALLED_UNITS);
         }
-        for (component, span) in self.components().filter(|(_, span)| !span.is_zero()) {
+        let starved =
+            state.starved_since.map(|since| (diagnosis::STARVED_COMPONENT, self.clock.now().since(since)));
+        for (component, span) in self.components().chain(starved).filter(|(_, span)| !span.is_zero()) {
             stalls
                 .components
                 .entry(self.node.clone())

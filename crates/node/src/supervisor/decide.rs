@@ -1,8 +1,5 @@
 //! Decides the dispatcher's next transition from the role that the quorum publishes. Pure.
 
-use std::time::Duration;
-
-use clock::Instant;
 use proto::Epoch;
 use quorum::Standing;
 
@@ -53,11 +50,6 @@ pub(crate) fn next(role: Standing, slot: SlotNow, node_stops: bool) -> Next {
         }
         (Standing::Follower | Standing::Elected(_) | Standing::Suspended(_), SlotNow::Idle) => Next::Nothing,
     }
-}
-
-/// True if the time `within` has passed since a component was asked to end. `asked` is `None` if it was not asked.
-pub(crate) fn is_overdue(asked: Option<Instant>, now: Instant, within: Duration) -> bool {
-    asked.is_some_and(|asked| asked + within <= now)
 }
 
 #[cfg(test)]

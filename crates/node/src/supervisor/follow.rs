@@ -187,7 +187,7 @@ impl Supervisor {
             && failsafe.has_ended()
         {
             self.begin_stop(StopCause::Failed("failsafe mode exited unexpectedly".to_owned()));
-        } else if decide::is_overdue(self.ending, self.clock.now(), self.stop_within) {
+        } else if self.ending.is_some_and(|since| self.watchdog.awake(since) >= self.stop_within) {
             let why =
                 format!("the dispatcher did not stop within {:?} of losing leadership", self.stop_within);
             self.begin_stop(StopCause::Failed(why));

@@ -29,7 +29,8 @@
 //! - A stop ends within its deadline (5 s), in the order dispatcher, runner, virtual IPs, quorum, keeper. Only the shims of a stop with `leave`
 //!   stay: each has its own fence, and the node's next daemon adopts it (`runner::adopt`) before it joins.
 //! - A start ends or adopts the processes that the last daemon left, and removes its addresses, before it joins.
-//! - A task that blocks its thread for 1 s costs the node its leadership, for 4 s its process (`watchdog`).
+//! - A task that blocks its thread for 1 s costs the node its leadership, for 4 s its process (`watchdog`). These limits and
+//!   the dispatcher's deadline count only time in which the node could run, so a lack of CPU time never stops it.
 
 pub(crate) mod decide;
 pub(crate) mod follow;
@@ -339,8 +340,11 @@ impl Supervisor {
             self.watchdog.turned(&stage);
             let (ending, now) = (self.ending_now(), self.clock.now());
             let wedged = self.wedged(now);
+            let starved_since = self.watchdog.starved_since();
             self.published.send_if_modified(|published| {
                 let news = std::mem::replace(&mut published.wedged, wedged) != wedged;
+                // Only the status reads this, so no task has to wake up.
+                published.starved_since = starved_since;
                 published.turn(stage, &work, ending, now) || news
             });
             tokio::select! {
@@ -355,6 +359,7 @@ impl Supervisor {
                 }
                 _ = tick.tick() => {}
             }
+            self.watchdog.woke();
             self.publish_vips_gone();
             self.tell_vip_moves();
             self.follow_view();

@@ -23,7 +23,7 @@ impl Default for Limits {
     }
 }
 
-/// What the watchdog has seen in one check. Times that decide about an action do not include pauses of the whole process.
+/// What the watchdog has seen in one check. Times that decide about an action include only time in which the node could run.
 #[derive(Debug)]
 pub(super) struct Observation<'a> {
     /// Last activity of the supervisor's loop.
@@ -32,7 +32,7 @@ pub(super) struct Observation<'a> {
     pub(super) silent: Duration,
     /// Time since a stop began, and whether its deadline is over. `None` if the node is not stopping.
     pub(super) stop: Option<(Duration, bool)>,
-    /// The component that has blocked a thread for the longest time, and that time without pauses of the whole process.
+    /// The component that has blocked a thread for the longest time, and the part of that time in which the node could run.
     pub(super) blocked: Option<(Blocked, Duration)>,
 }
 

@@ -14,6 +14,9 @@
 //!                    still be alive; so does a stop that has used up its deadline
 //! ```
 //!
+//! **Invariant** both limits count only time in which the node could run ([`starvation`]). A node that lacks CPU time loses its
+//! leases by the real clock, and the watchdog only reports it. The deadline of a stop is not extended by starvation.
+//!
 //! The client's own threads are not watched. By that client's design they spin while ZooKeeper cannot be reached. The node's
 //! authority then ends with its lease, the session by a timer of our own, and the tasks go on.
 //!
@@ -22,6 +25,10 @@
 
 mod hang;
 mod pauses;
+mod starvation;
+#[cfg(test)]
+mod tests;
+mod threads;
 mod wedge;
 
 use std::sync::{Arc, Condvar, PoisonError};
@@ -35,12 +42,22 @@ use lifecycle::Mutex;
 pub(crate) use self::hang::Limits;
 use self::hang::{Action, Observation, decide};
 use self::pauses::Pauses;
+use self::starvation::{Cause, Delays, Meter, Starvation};
 pub use self::wedge::{HangPolicy, Wedge};
 use super::stall_detectors::StallDetectors;
 
 /// Interval of the watchdog's checks. They use about 0.01 % of a processor core. A block is measured from the first check that
 /// sees it, so it can be this much longer than reported.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The interval between checks while the node is starved, so that the measurements add little to its load.
+const STARVED_INTERVAL: Duration = Duration::from_millis(400);
+
+/// The delay from which a late wake-up of the watchdog counts as a pause of the whole process, for example by SIGSTOP.
+const PAUSED_FROM: Duration = Duration::from_millis(250);
+
+/// The silence from which the supervisor's loop is late: two of its ticks.
+const LOOP_LATE_FROM: Duration = super::TICK.saturating_mul(2);
 
 /// Interval at which the policy hears that the node does not hang. Watchdogs of service managers wait for several seconds.
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
@@ -54,6 +71,9 @@ struct State {
     turned: Instant,
     /// Last activity of the supervisor's loop.
     at: String,
+    /// True while the supervisor's loop waits for its next event or tick, so that only the runtime can delay it.
+    is_waiting: bool,
+    starvation: Starvation,
     /// Start of the node's stop, and its time limit. `None` if the node is not stopping.
     stop: Option<(Instant, Duration)>,
     /// The lease of this node's leadership. When anything hangs, the watchdog ends it before all else.
@@ -77,13 +97,29 @@ struct Inner {
 pub(crate) struct WatchdogHandle(Arc<Inner>);
 
 impl WatchdogHandle {
-    /// Tells the watchdog that the supervisor's loop is alive, and what it does next.
+    /// Tells the watchdog that the supervisor's loop is alive and waits for its next event, and what the node is doing.
     pub(crate) fn turned(&self, at: &str) {
         let mut state = self.0.state.lock();
         state.turned = self.0.clock.now();
+        state.is_waiting = true;
         if state.at != at {
             at.clone_into(&mut state.at);
         }
+    }
+
+    /// Tells the watchdog that the supervisor's loop is handling an event.
+    pub(crate) fn woke(&self) {
+        self.0.state.lock().is_waiting = false;
+    }
+
+    /// Returns the time after `since` in which the node could run. Use it for a deadline whose expiry terminates the node.
+    pub(crate) fn awake(&self, since: Instant) -> Duration {
+        self.0.state.lock().starvation.awake(since)
+    }
+
+    /// Returns the time since which the node has been starved of CPU time, or `None` if it is not starved.
+    pub(crate) fn starved_since(&self) -> Option<Instant> {
+        self.0.state.lock().starvation.since()
     }
 
     /// Sets the lease of this node's leadership, which the watchdog ends if anything hangs.
@@ -142,6 +178,8 @@ impl Watchdog {
         let state = State {
             turned: clock.now(),
             at: "starting".to_owned(),
+            is_waiting: false,
+            starvation: Starvation::default(),
             stop: None,
             lease: None,
             quorum: None,
@@ -150,9 +188,10 @@ impl Watchdog {
         };
         let inner = Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new(), clock });
         let watched = Arc::clone(&inner);
+        let meter = Meter::new();
         let thread = std::thread::Builder::new()
             .name("taskd-watchdog".to_owned())
-            .spawn(move || watch(&watched, limits, &stalls, &*on_hang))?;
+            .spawn(move || watch(&watched, limits, meter, &stalls, &*on_hang))?;
         Ok(Self { inner, thread: Some(thread) })
     }
 
@@ -172,7 +211,8 @@ impl Drop for Watchdog {
     }
 }
 
-fn watch(inner: &Inner, limits: Limits, stalls: &StallDetectors, on_hang: &dyn HangPolicy) {
+fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetectors, on_hang: &dyn HangPolicy) {
+    // Only pauses of the whole process extend the deadline of a stop.
     let mut pauses = Pauses::default();
     let mut state = inner.state.lock();
     // Measured from the last check, because this thread can also be paused outside of the wait.
@@ -181,21 +221,37 @@ fn watch(inner: &Inner, limits: Limits, stalls: &StallDetectors, on_hang: &dyn H
     let mut alive_at = before;
     while !state.done {
         let deadline = state.stop.map(|(since, within)| within.saturating_sub(pauses.awake(since, before)));
+        let interval = if state.starvation.since().is_some() { STARVED_INTERVAL } else { LOOK_EVERY };
         // Wakes up exactly at the stop's deadline.
-        let wait = deadline.map_or(LOOK_EVERY, |left| LOOK_EVERY.min(left)).max(Duration::from_millis(1));
+        let wait = deadline.map_or(interval, |left| interval.min(left)).max(Duration::from_millis(1));
         state = inner.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
         let now = inner.clock.now();
-        pauses.waited(before, wait, now);
+        let paused = Some(now.since(before).saturating_sub(wait)).filter(|late| *late >= PAUSED_FROM);
+        if let Some(paused) = paused {
+            pauses.add(paused, now);
+        }
         before = now;
-        let blocked = stalls.all().into_iter().filter_map(|stalls| {
-            let blocked = stalls.check(now)?;
-            let awake = pauses.awake(now - blocked.blocked_for, now);
+        let blocked: Vec<_> =
+            stalls.all().into_iter().filter_map(|stalls| Some((stalls, stalls.check(now)?))).collect();
+        let is_loop_late = now.since(state.turned) >= LOOP_LATE_FROM;
+        let delays = Delays {
+            any: paused.is_some() || is_loop_late || !blocked.is_empty(),
+            is_loop_queued: is_loop_late && state.is_waiting,
+        };
+        // The supervisor's loop must not wait while this thread reads files.
+        drop(state);
+        let measured = meter.measure(delays, now);
+        state = inner.state.lock();
+        let lost = paused.map(|paused| (paused, Cause::Paused)).into_iter().chain(measured);
+        state.starvation.record(lost.max_by_key(|(lost, _)| *lost), now);
+        let blocked = blocked.into_iter().map(|(stalls, blocked)| {
+            let awake = state.starvation.awake(now - blocked.blocked_for);
             stalls.note_blocked(awake);
-            Some((blocked, awake))
+            (blocked, awake)
         });
         let look = Observation {
             at: &state.at,
-            silent: pauses.awake(state.turned, now),
+            silent: state.starvation.awake(state.turned),
             stop: state.stop.map(|(since, within)| (now.since(since), pauses.awake(since, now) >= within)),
             blocked: blocked.max_by_key(|(_, awake)| *awake),
         };
@@ -250,239 +306,5 @@ fn well_again(state: &mut State) {
         if let Some(quorum) = &state.quorum {
             quorum.take_back();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-    use std::sync::mpsc;
-
-    use clock::{BootClock, Clock, WallMs};
-    use failpoints::Failpoints;
-
-    use super::*;
-
-    #[derive(Debug)]
-    struct Tell(mpsc::Sender<Wedge>);
-
-    impl HangPolicy for Tell {
-        fn abandon(&self, wedge: &Wedge) {
-            self.0.send(wedge.clone()).expect("the test listens");
-        }
-    }
-
-    const SOON: Duration = Duration::from_secs(20);
-
-    fn start(end: Duration) -> (Watchdog, StallDetectors, mpsc::Receiver<Wedge>) {
-        let (tell, told) = mpsc::channel();
-        let (clock, stalls) = (BootClock::shared(), StallDetectors::new(&Failpoints::none()));
-        let limits = Limits { give_up: end / 4, end };
-        let dog = Watchdog::start(clock, limits, stalls.clone(), Arc::new(Tell(tell))).unwrap();
-        (dog, stalls, told)
-    }
-
-    fn flag() -> LeaseFlag {
-        let clock = BootClock::shared();
-        LeaseFlag::fixed_for_tests(clock.now() + Duration::from_secs(600), clock)
-    }
-
-    /// Polls a future that blocks its thread until the other end is dropped.
-    fn block(stalls: &StallDetectors) -> (mpsc::Sender<()>, JoinHandle<bool>) {
-        let (release, released) = mpsc::channel::<()>();
-        stalls.runner.phase("Running", BootClock::shared().now());
-        let task = stalls.runner.watch("its loop", async move { released.recv().is_err() });
-        let thread = std::thread::spawn(move || {
-            tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task)
-        });
-        (release, thread)
-    }
-
-    #[test]
-    fn a_silent_loop_is_noticed_and_named() {
-        let (dog, _, told) = start(Duration::from_millis(400));
-        dog.handle().turned("booting the runner");
-        let wedge = told.recv_timeout(SOON).unwrap();
-        assert!(matches!(&wedge, Wedge::Loop { at, .. } if at == "booting the runner"), "{wedge}");
-    }
-
-    #[test]
-    fn a_late_stop_is_noticed_at_its_deadline_although_the_loop_turns() {
-        let (dog, _, told) = start(SOON);
-        let handle = dog.handle();
-        handle.stopping(Duration::from_millis(350));
-        handle.turned("draining the runner");
-        let Wedge::Stop { at, took } = told.recv_timeout(SOON).unwrap() else { panic!("it is a stop") };
-        // Not at the next look, which would come after the deadline; the rest is this machine's.
-        assert!(at == "draining the runner" && took < Duration::from_millis(350 + 100), "{took:?}");
-    }
-
-    #[test]
-    fn a_blocked_component_costs_the_lease_first_and_then_the_process_and_is_named() {
-        let (dog, stalls, told) = start(Duration::from_secs(2));
-        let (lease, later) = (flag(), flag());
-        let handle = dog.handle();
-        handle.guard(Some(lease.clone()));
-        let (release, thread) = block(&stalls);
-        let begun = std::time::Instant::now();
-        while lease.holds() {
-            assert!(begun.elapsed() < SOON);
-            handle.turned("running");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        // A term that comes now is not led either.
-        handle.guard(Some(later.clone()));
-        assert!(told.try_recv().is_err() && !later.holds());
-        let hang = handle.hang().unwrap().to_string();
-        assert!(hang.starts_with("the runner is hung: its loop has blocked a thread for 0."), "{hang}");
-        let wedge = loop {
-            handle.turned("running");
-            if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {
-                break wedge;
-            }
-            assert!(begun.elapsed() < SOON);
-        };
-        let named = matches!(&wedge, Wedge::Component { component: "runner", phase: "Running", what: "its loop", blocked_for, .. } if *blocked_for >= Duration::from_secs(2));
-        assert!(named, "{wedge:?}");
-        drop(release);
-        thread.join().unwrap();
-    }
-
-    #[test]
-    fn what_comes_back_in_time_is_forgiven() {
-        let (dog, stalls, told) = start(Duration::from_secs(8));
-        let handle = dog.handle();
-        let (release, thread) = block(&stalls);
-        let begun = std::time::Instant::now();
-        let mut release = Some(release);
-        let mut seen = false;
-        while !seen || handle.hang().is_some() {
-            if handle.hang().is_some() {
-                seen = true;
-                release.take();
-            }
-            handle.turned("running");
-            assert!(begun.elapsed() < SOON && told.try_recv().is_err());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        thread.join().unwrap();
-    }
-
-    /// An hour passes before two of the watchdog's looks at the clock, one after the other: wherever its thread is then.
-    #[derive(Debug, Default)]
-    struct Leaps(AtomicU64);
-
-    impl Clock for Leaps {
-        fn now(&self) -> Instant {
-            let mine = std::thread::current().name() == Some("taskd-watchdog");
-            let looks = self.0.fetch_add(u64::from(mine), Ordering::SeqCst);
-            BootClock.now() + Duration::from_secs(3_600) * looks.saturating_sub(4).min(2) as u32
-        }
-
-        fn wall(&self) -> WallMs {
-            BootClock.wall()
-        }
-    }
-
-    #[test]
-    fn a_pause_counts_for_nobody_wherever_it_finds_the_watchdog() {
-        let (tell, told) = mpsc::channel();
-        let clock = Arc::new(Leaps::default());
-        let limits = Limits { give_up: SOON, end: SOON };
-        let stalls = StallDetectors::new(&Failpoints::none());
-        let dog = Watchdog::start(clock.clone(), limits, stalls, Arc::new(Tell(tell))).unwrap();
-        let handle = dog.handle();
-        handle.stopping(Duration::from_secs(600));
-        while clock.0.load(Ordering::SeqCst) < 12 {
-            handle.turned("stopping");
-            assert_eq!(told.recv_timeout(Duration::from_millis(5)).ok(), None);
-        }
-        drop(dog);
-    }
-
-    #[test]
-    fn a_last_rung_that_lets_the_node_go_on_is_told_once_and_what_comes_back_then_is_forgiven() {
-        let (dog, stalls, told) = start(Duration::from_millis(800));
-        let handle = dog.handle();
-        let (release, thread) = block(&stalls);
-        let begun = std::time::Instant::now();
-        while told.try_recv().is_err() {
-            handle.turned("running");
-            assert!(begun.elapsed() < SOON);
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        assert!(handle.hang().is_some(), "leadership stays given up while it lasts");
-        drop(release);
-        while handle.hang().is_some() {
-            handle.turned("running");
-            assert!(begun.elapsed() < SOON && told.try_recv().is_err());
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        thread.join().unwrap();
-    }
-
-    /// Counts the watchdog's looks, and goes twice as fast for them.
-    #[derive(Debug, Default)]
-    struct Fast(AtomicU64);
-
-    impl Clock for Fast {
-        fn now(&self) -> Instant {
-            let mine = std::thread::current().name() == Some("taskd-watchdog");
-            let looks = self.0.fetch_add(u64::from(mine), Ordering::SeqCst);
-            BootClock.now() + LOOK_EVERY * u32::try_from(looks).unwrap()
-        }
-
-        fn wall(&self) -> WallMs {
-            BootClock.wall()
-        }
-    }
-
-    /// Counts signs of life and hangs.
-    #[derive(Debug, Default)]
-    struct Count {
-        alive: AtomicU64,
-        hangs: AtomicU64,
-    }
-
-    impl HangPolicy for Count {
-        fn abandon(&self, _: &Wedge) {
-            self.hangs.fetch_add(1, Ordering::SeqCst);
-        }
-
-        fn alive(&self) {
-            self.alive.fetch_add(1, Ordering::SeqCst);
-        }
-    }
-
-    #[test]
-    fn a_node_that_hangs_gives_no_sign_of_life() {
-        let (clock, policy) = (Arc::new(Fast::default()), Arc::new(Count::default()));
-        let limits = Limits { give_up: Duration::from_millis(500), end: Duration::from_secs(2) };
-        let stalls = StallDetectors::new(&Failpoints::none());
-        let dog = Watchdog::start(clock.clone(), limits, stalls, policy.clone()).unwrap();
-        let begun = std::time::Instant::now();
-        let wait = |done: &dyn Fn() -> bool| {
-            while !done() {
-                assert!(begun.elapsed() < SOON);
-                std::thread::sleep(Duration::from_millis(5));
-            }
-        };
-        wait(&|| {
-            dog.handle().turned("running");
-            policy.alive.load(Ordering::SeqCst) > 2
-        });
-        assert_eq!(policy.hangs.load(Ordering::SeqCst), 0);
-        wait(&|| policy.hangs.load(Ordering::SeqCst) == 1);
-        let (alive, looks) = (policy.alive.load(Ordering::SeqCst), clock.0.load(Ordering::SeqCst));
-        // Several times the interval.
-        wait(&|| clock.0.load(Ordering::SeqCst) > looks + 20);
-        assert_eq!(policy.alive.load(Ordering::SeqCst), alive);
-    }
-
-    #[test]
-    fn an_ended_node_is_not_watched() {
-        let (dog, _, told) = start(Duration::from_millis(400));
-        drop(dog);
-        assert!(told.try_recv().is_err());
     }
 }

@@ -1,49 +1,62 @@
-//! Pauses of the watchdog itself. Pure.
+//! Periods in which the node could not run. Pure.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use clock::Instant;
 
-/// Delay from which on a late wake-up of the watchdog counts as a pause of the whole process, for example because the machine was
-/// suspended. Other threads were paused too, so they do not count as blocked during that time.
-const LATE: Duration = Duration::from_millis(250);
+/// The number of separate pauses that are retained: several minutes of continuous starvation.
+const PAUSES_MAX: usize = 1_024;
 
-/// Number of pauses that are remembered. Enough for every time span that the watchdog measures.
-const PAUSES_MAX: usize = 64;
-
-/// Times at which the whole process was paused, oldest first: the end and the duration of each pause.
+/// Disjoint periods in which the node could not run, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(VecDeque<(Instant, Duration)>);
+pub(super) struct Pauses(VecDeque<Range<Instant>>);
 
 impl Pauses {
-    /// Records how long the watchdog has slept. It meant to sleep for `wait`, but slept from `before` to `now`. A long delay
-    /// counts as a pause of the whole process.
-    pub(super) fn waited(&mut self, before: Instant, wait: Duration, now: Instant) {
-        let late = now.since(before).saturating_sub(wait);
-        if late >= LATE {
-            self.0.push_back((now, late));
-            if self.0.len() > PAUSES_MAX {
-                self.0.pop_front();
-            }
+    /// Records that the node could not run during the time `lost` before `now`. Overlapping pauses count once.
+    pub(super) fn add(&mut self, lost: Duration, now: Instant) {
+        let mut start = now - lost;
+        while let Some(last) = self.0.pop_back_if(|last| last.end >= start) {
+            start = start.min(last.start);
+        }
+        self.0.push_back(start..now);
+        // Dropping the oldest pause would count it as running time, so it is joined with the next one instead.
+        if self.0.len() > PAUSES_MAX
+            && let Some(oldest) = self.0.pop_front()
+        {
+            self.0[0].start = oldest.start;
         }
     }
 
-    /// Returns the time between `since` and `now`, without pauses of the whole process.
+    /// Returns the pauses that ended after `since`, newest first.
+    fn after(&self, since: Instant) -> impl Iterator<Item = &Range<Instant>> {
+        self.0.iter().rev().take_while(move |pause| pause.end > since)
+    }
+
+    /// Returns the start of the first pause that ended after `since`.
+    pub(super) fn first_after(&self, since: Instant) -> Option<Instant> {
+        self.after(since).last().map(|pause| pause.start)
+    }
+
+    /// Returns the time after `since` in which the node could not run.
+    pub(super) fn lost(&self, since: Instant) -> Duration {
+        self.after(since).map(|pause| pause.end.since(pause.start.max(since))).sum()
+    }
+
+    /// Returns the time between `since` and `now` in which the node could run.
     pub(super) fn awake(&self, since: Instant, now: Instant) -> Duration {
-        let paused: Duration = self
-            .0
-            .iter()
-            .filter(|(over, _)| *over > since)
-            .map(|(over, paused)| (*paused).min(over.since(since)))
-            .sum();
-        now.since(since).saturating_sub(paused)
+        now.since(since).saturating_sub(self.lost(since))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
 
     fn at(ms: u64) -> Instant {
         Instant::from_nanos(ms * 1_000_000)
@@ -52,17 +65,12 @@ mod tests {
     #[test]
     fn pauses_do_not_count() {
         let mut pauses = Pauses::default();
-        let ms = Duration::from_millis;
-        pauses.waited(at(0), ms(100), at(130));
-        assert_eq!(pauses.awake(at(0), at(130)), ms(130), "a little late is no pause");
-        // Stopped for 5 s.
-        pauses.waited(at(1_000), ms(100), at(6_100));
+        pauses.add(ms(5_000), at(6_100));
         let rows = [
             // since, now, awake
             (900, 6_100, 200),
             (900, 6_500, 600),
             (0, 6_500, 1_500),
-            // It began in the middle of the pause, by a clock that goes on: only what came after counts.
             (3_000, 6_500, 400),
             (6_100, 6_500, 400),
             (6_200, 6_500, 300),
@@ -70,16 +78,26 @@ mod tests {
         for (since, now, awake) in rows {
             assert_eq!(pauses.awake(at(since), at(now)), ms(awake), "{since} to {now}");
         }
-        pauses.waited(at(7_000), ms(100), at(8_100));
+        pauses.add(ms(1_000), at(8_100));
         assert_eq!(pauses.awake(at(900), at(8_200)), ms(7_300 - 5_000 - 1_000), "both");
     }
 
     #[test]
-    fn memory_is_bounded() {
+    fn overlapping_pauses_count_once() {
         let mut pauses = Pauses::default();
-        for n in 0..1_000 {
-            pauses.waited(at(n * 1_000), Duration::ZERO, at(n * 1_000 + 500));
+        for (lost, now) in [(100, 1_000), (100, 1_200), (50, 1_200), (450, 1_400)] {
+            pauses.add(ms(lost), at(now));
+        }
+        assert_eq!((pauses.lost(at(0)), pauses.first_after(at(0))), (ms(500), Some(at(900))));
+    }
+
+    #[test]
+    fn memory_is_bounded_and_no_pause_is_forgotten() {
+        let mut pauses = Pauses::default();
+        for n in 1..=5_000 {
+            pauses.add(ms(999), at(n * 1_000));
         }
         assert_eq!(pauses.0.len(), PAUSES_MAX);
+        assert!(pauses.awake(at(0), at(5_000_000)) <= ms(5_000));
     }
 }

@@ -1,0 +1,230 @@
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
+
+use clock::{BootClock, Clock, WallMs};
+use failpoints::Failpoints;
+
+use super::*;
+
+#[derive(Debug)]
+struct Tell(mpsc::Sender<Wedge>);
+
+impl HangPolicy for Tell {
+    fn abandon(&self, wedge: &Wedge) {
+        self.0.send(wedge.clone()).expect("the test listens");
+    }
+}
+
+const SOON: Duration = Duration::from_secs(20);
+
+fn start(end: Duration) -> (Watchdog, StallDetectors, mpsc::Receiver<Wedge>) {
+    let (tell, told) = mpsc::channel();
+    let (clock, stalls) = (BootClock::shared(), StallDetectors::new(&Failpoints::none()));
+    let limits = Limits { give_up: end / 4, end };
+    let dog = Watchdog::start(clock, limits, stalls.clone(), Arc::new(Tell(tell))).unwrap();
+    (dog, stalls, told)
+}
+
+fn flag() -> LeaseFlag {
+    let clock = BootClock::shared();
+    LeaseFlag::fixed_for_tests(clock.now() + Duration::from_secs(600), clock)
+}
+
+/// Polls a future that blocks its thread until the other end is dropped.
+fn block(stalls: &StallDetectors) -> (mpsc::Sender<()>, JoinHandle<bool>) {
+    let (release, released) = mpsc::channel::<()>();
+    stalls.runner.phase("Running", BootClock::shared().now());
+    let task = stalls.runner.watch("its loop", async move { released.recv().is_err() });
+    let thread = std::thread::spawn(move || {
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(task)
+    });
+    (release, thread)
+}
+
+#[test]
+fn a_silent_loop_is_noticed_and_named() {
+    let (dog, _, told) = start(Duration::from_millis(400));
+    dog.handle().turned("booting the runner");
+    let wedge = told.recv_timeout(SOON).unwrap();
+    assert!(matches!(&wedge, Wedge::Loop { at, .. } if at == "booting the runner"), "{wedge}");
+}
+
+#[test]
+fn a_late_stop_is_noticed_at_its_deadline_although_the_loop_turns() {
+    let (dog, _, told) = start(SOON);
+    let handle = dog.handle();
+    handle.stopping(Duration::from_millis(350));
+    handle.turned("draining the runner");
+    let Wedge::Stop { at, took } = told.recv_timeout(SOON).unwrap() else { panic!("it is a stop") };
+    // Not at the next look, which would come after the deadline; the rest is this machine's.
+    assert!(at == "draining the runner" && took < Duration::from_millis(350 + 100), "{took:?}");
+}
+
+#[test]
+fn a_blocked_component_costs_the_lease_first_and_then_the_process_and_is_named() {
+    let (dog, stalls, told) = start(Duration::from_secs(2));
+    let (lease, later) = (flag(), flag());
+    let handle = dog.handle();
+    handle.guard(Some(lease.clone()));
+    let (release, thread) = block(&stalls);
+    let begun = std::time::Instant::now();
+    while lease.holds() {
+        assert!(begun.elapsed() < SOON);
+        handle.turned("running");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    // A term that comes now is not led either.
+    handle.guard(Some(later.clone()));
+    assert!(told.try_recv().is_err() && !later.holds());
+    let hang = handle.hang().unwrap().to_string();
+    assert!(hang.starts_with("the runner is hung: its loop has blocked a thread for 0."), "{hang}");
+    let wedge = loop {
+        handle.turned("running");
+        if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {
+            break wedge;
+        }
+        assert!(begun.elapsed() < SOON);
+    };
+    let named = matches!(&wedge, Wedge::Component { component: "runner", phase: "Running", what: "its loop", blocked_for, .. } if *blocked_for >= Duration::from_secs(2));
+    assert!(named, "{wedge:?}");
+    drop(release);
+    thread.join().unwrap();
+}
+
+#[test]
+fn what_comes_back_in_time_is_forgiven() {
+    let (dog, stalls, told) = start(Duration::from_secs(8));
+    let handle = dog.handle();
+    let (release, thread) = block(&stalls);
+    let begun = std::time::Instant::now();
+    let mut release = Some(release);
+    let mut seen = false;
+    while !seen || handle.hang().is_some() {
+        if handle.hang().is_some() {
+            seen = true;
+            release.take();
+        }
+        handle.turned("running");
+        assert!(begun.elapsed() < SOON && told.try_recv().is_err());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    thread.join().unwrap();
+}
+
+/// An hour passes before two of the watchdog's looks at the clock, one after the other: wherever its thread is then.
+#[derive(Debug, Default)]
+struct Leaps(AtomicU64);
+
+impl Clock for Leaps {
+    fn now(&self) -> Instant {
+        let mine = std::thread::current().name() == Some("taskd-watchdog");
+        let looks = self.0.fetch_add(u64::from(mine), Ordering::SeqCst);
+        BootClock.now() + Duration::from_secs(3_600) * looks.saturating_sub(4).min(2) as u32
+    }
+
+    fn wall(&self) -> WallMs {
+        BootClock.wall()
+    }
+}
+
+#[test]
+fn a_pause_counts_for_nobody_wherever_it_finds_the_watchdog() {
+    let (tell, told) = mpsc::channel();
+    let clock = Arc::new(Leaps::default());
+    let limits = Limits { give_up: SOON, end: SOON };
+    let stalls = StallDetectors::new(&Failpoints::none());
+    let dog = Watchdog::start(clock.clone(), limits, stalls, Arc::new(Tell(tell))).unwrap();
+    let handle = dog.handle();
+    handle.stopping(Duration::from_secs(600));
+    while clock.0.load(Ordering::SeqCst) < 12 {
+        handle.turned("stopping");
+        assert_eq!(told.recv_timeout(Duration::from_millis(5)).ok(), None);
+    }
+    drop(dog);
+}
+
+#[test]
+fn a_last_rung_that_lets_the_node_go_on_is_told_once_and_what_comes_back_then_is_forgiven() {
+    let (dog, stalls, told) = start(Duration::from_millis(800));
+    let handle = dog.handle();
+    let (release, thread) = block(&stalls);
+    let begun = std::time::Instant::now();
+    while told.try_recv().is_err() {
+        handle.turned("running");
+        assert!(begun.elapsed() < SOON);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert!(handle.hang().is_some(), "leadership stays given up while it lasts");
+    drop(release);
+    while handle.hang().is_some() {
+        handle.turned("running");
+        assert!(begun.elapsed() < SOON && told.try_recv().is_err());
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    thread.join().unwrap();
+}
+
+/// Counts the watchdog's looks, and goes twice as fast for them.
+#[derive(Debug, Default)]
+struct Fast(AtomicU64);
+
+impl Clock for Fast {
+    fn now(&self) -> Instant {
+        let mine = std::thread::current().name() == Some("taskd-watchdog");
+        let looks = self.0.fetch_add(u64::from(mine), Ordering::SeqCst);
+        BootClock.now() + LOOK_EVERY * u32::try_from(looks).unwrap()
+    }
+
+    fn wall(&self) -> WallMs {
+        BootClock.wall()
+    }
+}
+
+/// Counts signs of life and hangs.
+#[derive(Debug, Default)]
+struct Count {
+    alive: AtomicU64,
+    hangs: AtomicU64,
+}
+
+impl HangPolicy for Count {
+    fn abandon(&self, _: &Wedge) {
+        self.hangs.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn alive(&self) {
+        self.alive.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_node_that_hangs_gives_no_sign_of_life() {
+    let (clock, policy) = (Arc::new(Fast::default()), Arc::new(Count::default()));
+    let limits = Limits { give_up: Duration::from_millis(500), end: Duration::from_secs(2) };
+    let stalls = StallDetectors::new(&Failpoints::none());
+    let dog = Watchdog::start(clock.clone(), limits, stalls, policy.clone()).unwrap();
+    let begun = std::time::Instant::now();
+    let wait = |done: &dyn Fn() -> bool| {
+        while !done() {
+            assert!(begun.elapsed() < SOON);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    wait(&|| {
+        dog.handle().turned("running");
+        policy.alive.load(Ordering::SeqCst) > 2
+    });
+    assert_eq!(policy.hangs.load(Ordering::SeqCst), 0);
+    wait(&|| policy.hangs.load(Ordering::SeqCst) == 1);
+    let (alive, looks) = (policy.alive.load(Ordering::SeqCst), clock.0.load(Ordering::SeqCst));
+    // Several times the interval.
+    wait(&|| clock.0.load(Ordering::SeqCst) > looks + 20);
+    assert_eq!(policy.alive.load(Ordering::SeqCst), alive);
+}
+
+#[test]
+fn an_ended_node_is_not_watched() {
+    let (dog, _, told) = start(Duration::from_millis(400));
+    drop(dog);
+    assert!(told.try_recv().is_err());
+}
