@@ -43,6 +43,10 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a boot tries again to lock the directory, and looks again for processes that it has killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The most that one search for killed processes counts toward their deadline. A longer one means that this daemon is slow, and
+/// says nothing about the processes.
+const SEARCH_COUNTED_MAX: Duration = Duration::from_millis(100);
+
 /// Result of a boot: the clean directory and the state read from it.
 #[derive(Debug)]
 pub(crate) struct BootState {
@@ -296,6 +300,8 @@ async fn end(
     let lost = AttemptEnd::Lost { reason: "the node's daemon was restarted".to_owned() };
     let started = time::Instant::now();
     let mut asked = false;
+    let mut searched_at = started;
+    let mut waited = Duration::ZERO;
     loop {
         let (batch, kill, lost) = (leftovers.to_vec(), started.elapsed() >= SHIM_GRACE, lost.clone());
         let (store, ask) = (store.clone(), !std::mem::replace(&mut asked, true));
@@ -317,7 +323,9 @@ async fn end(
         if left.as_ref().is_ok_and(Vec::is_empty) {
             return Ok(());
         }
-        if started.elapsed() >= within {
+        waited += searched_at.elapsed().min(SEARCH_COUNTED_MAX);
+        searched_at = time::Instant::now();
+        if waited >= within {
             return Err(match left {
                 Ok(left) => {
                     let pids = left.iter().take(10).map(|id| id.pid).collect();

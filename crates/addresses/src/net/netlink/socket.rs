@@ -127,6 +127,8 @@ pub(super) async fn list(
             if let Some(messages) = list_once(ask()).await? {
                 return Ok(messages);
             }
+            // Lets the timeout expire if the list keeps changing.
+            tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(LIST_WITHIN, listing).await.unwrap_or(Err(KernelError::Late(LIST_WITHIN)))
@@ -140,7 +142,11 @@ async fn list_once(ask: RouteNetlinkMessage) -> Result<Option<Vec<RouteNetlinkMe
     let mut messages = Vec::new();
     let mut whole = true;
     loop {
-        let length = socket.receive(&mut buffer).await?;
+        // The kernel responds within the system call. Waiting for readiness first could time out on a runtime that lacks CPU time.
+        let length = match receive(&socket.0, &mut buffer) {
+            Err(Errno::EAGAIN) => socket.receive(&mut buffer).await?,
+            length => length?,
+        };
         for (_, flags, said) in wire::decode(&buffer[..length]) {
             whole &= flags & NLM_F_DUMP_INTR == 0;
             match said {
