@@ -58,6 +58,7 @@ mod snapshot;
 mod sockets;
 mod spawned;
 mod stalls;
+mod starvation;
 mod stop;
 mod support;
 mod sweep;

@@ -92,6 +92,29 @@ fn a_blocked_component_costs_the_lease_first_and_then_the_process_and_is_named()
 }
 
 #[test]
+fn a_spinning_thread_is_hung() {
+    let (dog, stalls, told) = start(Duration::from_millis(800));
+    let (release, released) = mpsc::channel::<()>();
+    let task = stalls.runner.watch("its loop", async move {
+        while released.try_recv() == Err(mpsc::TryRecvError::Empty) {
+            std::hint::spin_loop();
+        }
+    });
+    let thread = std::thread::spawn(move || futures::FutureExt::now_or_never(task));
+    let begun = std::time::Instant::now();
+    let wedge = loop {
+        dog.handle().turned("running");
+        if let Ok(wedge) = told.recv_timeout(Duration::from_millis(5)) {
+            break wedge;
+        }
+        assert!(begun.elapsed() < SOON);
+    };
+    assert!(matches!(wedge, Wedge::Component { component: "runner", .. }), "{wedge}");
+    drop(release);
+    thread.join().unwrap();
+}
+
+#[test]
 fn what_comes_back_in_time_is_forgiven() {
     let (dog, stalls, told) = start(Duration::from_secs(8));
     let handle = dog.handle();
