@@ -1,6 +1,6 @@
-//! Space in the task log, limited by its budget or by a setting of ZooKeeper.
+//! Space in the task log, limited by its budget, by a setting of ZooKeeper or by a keeper's disk.
 
-use proto::status::LogLimit;
+use proto::status::{CoordinationKind, LogLimit};
 
 use crate::finding::Finding;
 use crate::input::StatusInput;
@@ -25,7 +25,22 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
              again"
         )
     };
+    // A keeper has no quotas, and reports its disk as one.
+    let is_keeper = input.service.embedded
+        || matches!(input.service.kind, Some(CoordinationKind::Keeper | CoordinationKind::EmbeddedKeeper));
+    let free_up = if input.service.embedded {
+        format!("free up disk space on the volume of {}'s node.data_dir", input.node)
+    } else {
+        format!("free up disk space on the volume of the keeper's data directory at {}", input.service.hosts)
+    };
     let (of, raise) = match log.limit {
+        Some(LogLimit::QuotaNodes) if is_keeper => {
+            let problem = format!(
+                "{service}'s disk is nearly full; new tasks are rejected, and accepted ones continue"
+            );
+            return Some(Finding::new(problem, free_up));
+        }
+        Some(LogLimit::Quota) if is_keeper => (format!("the space available on {service}'s disk"), free_up),
         Some(limit @ LogLimit::RequestBytes) => {
             let raise = "raise jute.maxbuffer on every ZooKeeper server to at least its default of 1048575";
             return Some(Finding::new(stopped(limit), raise));

@@ -169,6 +169,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(mut core: Core, parts: Parts) -> Self {
+        core.engine.set_limiting_disk(parts.log.limiting_disk());
         core.engine.measure(parts.log.status(), parts.log.reserve());
         let log_failure = parts.log.failure();
         // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
@@ -386,6 +387,7 @@ impl Driver {
             let due_ms = self.purged_ms.min(self.measured_ms + MEASURE_INTERVAL_MS);
             // The clock may have been set back.
             self.measured_ms = self.measured_ms.min(now.wall_ms);
+            self.core.engine.set_limiting_disk(self.parts.log.limiting_disk());
             if self.committed_ms >= due_ms || self.groups.is_empty() && self.unwritten.is_empty() {
                 self.measured_ms = now.wall_ms;
                 self.core.engine.measure(self.parts.log.status(), self.parts.log.reserve());

@@ -223,6 +223,10 @@ impl Log for Fenced {
         self.handle.stats().reserve_bytes
     }
 
+    fn limiting_disk(&self) -> Option<coord::log::KeeperDisk> {
+        self.handle.limiting_disk()
+    }
+
     fn status(&self) -> LogStatus {
         self.handle.stats().into()
     }

@@ -76,6 +76,11 @@ pub trait Log: Debug + Send + Sync {
         0
     }
 
+    /// Returns the keeper's disk if it limits the log.
+    fn limiting_disk(&self) -> Option<coord::log::KeeperDisk> {
+        None
+    }
+
     /// Returns the size and the limits of the log.
     fn status(&self) -> LogStatus;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::clock::Clock as _;
 use client::{CallError, Client};
-use node_config::{Coordination, Tls};
+use node_config::{Config, Coordination, Tls};
 use proto::status::ClusterStatus;
 
 use crate::coordination;
@@ -96,7 +96,7 @@ async fn examine_schedules(
 async fn look(settings: &Settings) -> (Report, Own) {
     let config = &settings.config;
     let dir = config.node.data_dir.clone();
-    let (of_volume, of_node) = (dir.clone(), settings.clone());
+    let (of_volume, of_node) = (config.clone(), settings.clone());
     let (clock, disk, speed, packages, network, own) = tokio::join!(
         within("clock", read_clock),
         within("disk", move || read_volume(&of_volume)),
@@ -214,9 +214,15 @@ fn read_clock() -> Report {
     }
 }
 
-fn read_volume(dir: &Path) -> Report {
+fn read_volume(config: &Config) -> Report {
+    let dir = &config.node.data_dir;
+    let keeper = config.coordination.embedded.then(|| judge::data::Keeper {
+        budget_bytes: config.tasks.log_bytes_budget,
+        reserve_bytes: config.tasks.log_bytes_reserve,
+        used_bytes: volume::keeper_bytes(dir),
+    });
     match volume::read(dir) {
-        Ok(volume) => judge::data::volume(&volume),
+        Ok(volume) => judge::data::volume(&volume, keeper),
         Err(error) => Report::unchecked("disk", format!("cannot inspect {}: {error}", dir.display())),
     }
 }

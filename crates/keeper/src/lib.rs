@@ -25,7 +25,9 @@
 //!    snapshots need are removed.
 //!
 //! **Invariant:** nothing is shown that a crash could take back: effects, those of reads too, leave after the `fdatasync` that covers every
-//! transaction before them. A failed write or sync ends the server, and is never repeated.
+//! transaction before them. A failed sync ends the server, as does a write that the reserved space cannot cover.
+//!
+//! **Invariant:** the disk space for the next snapshot is allocated in advance, and clients can read how much data it allows.
 //!
 //! **Invariant:** what recovery cannot explain as a torn last group is refused, with file, offset and remedy.
 //!

@@ -14,7 +14,7 @@ use proto::backfill::{Backfill, BackfillPlan, BackfillRequest, NewBackfill, PARA
 use proto::schedule::{Overlap, ScheduleName};
 use proto::task::{TaskSpec, TaskState};
 use proto::{TaskId, level};
-use task_engine::{Control, Engine, Now, invalid, log_full};
+use task_engine::{Control, Engine, Now, invalid};
 use task_store::{BackfillRecord, EventCursor, Schedule, TaskEvent, backfill_task, schedule_key, unique_key};
 
 use crate::commands::{check_manual_start, missing};
@@ -234,7 +234,7 @@ fn start(
         None => {}
     }
     if !engine.admit_definition(room, RECORD_BYTES) {
-        return Err(log_full());
+        return Err(engine.log_is_full());
     }
     engine.change_schedule(schedule_key(name), |schedule| schedule.backfill = Some(Box::new(record)));
     Ok(true)

@@ -4,7 +4,7 @@ use cron::Ticks;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::schedule::{Origin, SCHEDULES_MAX, ScheduleDone, ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::{TaskId, level};
-use task_engine::{Annotation, Control, Engine, Now, invalid, log_full};
+use task_engine::{Annotation, Control, Engine, Now, invalid};
 use task_store::{Schedule, TaskEvent, record_bytes, rules_bytes, schedule_key};
 
 use crate::Schedules;
@@ -139,7 +139,7 @@ impl Schedules {
             ));
         }
         if !engine.admit_definition(room, schedule_bytes(&new.spec)) {
-            return Err(log_full());
+            return Err(engine.log_is_full());
         }
         if before {
             // Ticks until now become tasks, as far as there is room.

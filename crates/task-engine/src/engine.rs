@@ -88,6 +88,8 @@ pub struct Engine {
     measured: Option<(LogStatus, Retention)>,
     /// Bytes beyond the log's budget that accounts share.
     reserve_bytes: u64,
+    /// The keeper's disk, if it limits the log.
+    disk: Option<coord::log::KeeperDisk>,
     /// Size of the results that unfinished work needs and that have not been written yet.
     unwritten_result_bytes: u64,
     backpressure: Box<Backpressure>,
@@ -134,6 +136,7 @@ impl Engine {
             hook_slots: Box::default(),
             measured: None,
             reserve_bytes: 0,
+            disk: None,
             unwritten_result_bytes: 0,
             backpressure: Box::default(),
             archive_grace: Box::default(),

@@ -1,5 +1,6 @@
 //! Common API errors.
 
+use coord::log::KeeperDisk;
 use proto::api::{ApiError, ApiErrorKind};
 
 /// Reasons why a submitted task was rejected.
@@ -12,7 +13,7 @@ pub enum Rejection {
     Queue,
     /// The quota of the task's kind is used up.
     Quota,
-    /// The task log's budget is used up.
+    /// The task log's budget is used up, or the keeper's disk is nearly full.
     Log,
     /// ZooKeeper takes no writes, or too many large payloads are being written.
     Busy,
@@ -28,12 +29,23 @@ pub fn invalid(error: impl ToString) -> ApiError {
 }
 
 /// Returns the error for a submission when the task log has no room left.
-pub fn log_full() -> ApiError {
+pub(crate) fn log_full() -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,
         "the task log budget is exhausted; nothing was queued. Wait for tasks to finish, cancel some, \
          or raise tasks.log_bytes_budget, then try again",
     )
+}
+
+/// Returns the error for a submission when the keeper's disk has no room left.
+pub(crate) fn disk_full(disk: &KeeperDisk) -> ApiError {
+    let or_wait = if disk.is_full { "" } else { ", or cancel or purge tasks" };
+    let message = format!(
+        "the keeper's disk has no room for more tasks; nothing was queued. Free up disk space on the volume of {}{or_wait}, \
+         then try again",
+        disk.dir
+    );
+    ApiError::new(ApiErrorKind::Full, message)
 }
 
 /// Returns the error for a request that a later one of the same session has replaced.

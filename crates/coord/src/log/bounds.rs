@@ -28,6 +28,17 @@ const GARBAGE_IN_QUOTA: u64 = 16;
 /// and the records that the writer limits separately.
 const QUOTA_MARGIN: (u64, u64) = (7, 4);
 
+fn reserve_bytes(options: &LogOptions) -> u64 {
+    options.reserve_bytes.max(options.budget_bytes / RESERVE_MIN)
+}
+
+/// Returns the smallest quota that is ignored, in bytes.
+pub(super) fn quota_bytes_min(options: &LogOptions) -> u64 {
+    let live = options.budget_bytes.saturating_add(reserve_bytes(options));
+    let cleaning = CLEANING * options.segment_bytes_max as u64;
+    live.div_ceil(QUOTA_MARGIN.1).saturating_mul(QUOTA_MARGIN.0).saturating_add(cleaning)
+}
+
 /// Present size of a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
@@ -59,7 +70,7 @@ impl Bounds {
         let segments_max = quota.nodes.and_then(|nodes| nodes.of(size.segments));
         let own = Self {
             budget_bytes: options.budget_bytes,
-            reserve_bytes: options.reserve_bytes.max(options.budget_bytes / RESERVE_MIN),
+            reserve_bytes: reserve_bytes(options),
             quota_bytes: None,
             segment_bytes: segment_bytes.max(least),
             segments_max: segments_max.map_or(u64::MAX, |most| most / 4 * 3),
@@ -102,6 +113,8 @@ mod tests {
         let free = Bounds::new(&options, None, size, options.segment_bytes_max);
         assert!(free.quota_bytes.is_none() && free.budget_bytes == options.budget_bytes);
         assert_eq!(bounds(1024 * MIB, size), free, "it is far away");
+        let least = options.quota_bytes_min() + others;
+        assert!(bounds(least, size) == free && bounds(least - 1, size) != free);
         assert_eq!(bounds(MIB, size), free, "it is not enforced, or the servers refuse by themselves");
         for most in [2, 5, 20, 100, 280].map(|most| most * MIB) {
             let Bounds { budget_bytes, reserve_bytes, segment_bytes, quota_bytes, .. } = bounds(most, size);

@@ -23,7 +23,7 @@ use super::bounds::{Bounds, Size};
 use super::codec::{Encoder, Header, Record, record_bytes};
 use super::error::{AppendRefused, CommitError, LogFailure};
 use super::index::{Index, payload_bytes_max};
-use super::quota::Quota;
+use super::quota::{KeeperDisk, Quota};
 use super::{Change, Live, LogOptions, LogStats};
 use crate::Limit;
 
@@ -110,6 +110,8 @@ pub(super) struct Core<T> {
     /// Size limits that apply at present: those in `options`, or lower ones under a ZooKeeper quota.
     bounds: Bounds,
     quota: Option<Quota>,
+    /// The disk from which `quota` results, if the service is a keeper.
+    disk: Option<KeeperDisk>,
     /// Length in bytes of the longest segment that ZooKeeper is thought to accept. Reduced when long segments fail.
     segment_bytes: usize,
     /// Number of successful writes until longer segments are tried again, and the value at which this countdown starts.
@@ -136,6 +138,7 @@ impl<T> Core<T> {
         Self {
             bounds: Bounds::new(&options, None, Size::default(), segment_bytes),
             quota: None,
+            disk: None,
             segment_bytes,
             regrow: (0, REGROW.0),
             refused: None,
@@ -421,9 +424,15 @@ impl<T> Core<T> {
     }
 
     /// Adapts the size limits to the ZooKeeper quota that applies now.
-    pub(super) fn quota(&mut self, quota: Option<Quota>) {
+    pub(super) fn quota(&mut self, quota: Option<Quota>, disk: Option<KeeperDisk>) {
         self.quota = quota;
+        self.disk = disk;
         self.rebound();
+    }
+
+    /// Returns the keeper's disk if it limits the log.
+    pub(super) fn limiting_disk(&self) -> Option<&KeeperDisk> {
+        self.disk.as_ref().filter(|disk| disk.is_full || self.bounds.quota_bytes.is_some())
     }
 
     fn rebound(&mut self) {
@@ -451,6 +460,8 @@ impl<T> Core<T> {
             Some(Limit::RequestBytes { .. }) => Some(LogLimit::RequestBytes),
             Some(Limit::Quota | Limit::LocalSession) => Some(LogLimit::QuotaExceeded),
             None if self.index.segments() >= self.bounds.segments_max => Some(LogLimit::QuotaNodes),
+            // Released clients know no other variant under which writes succeed and all new tasks are rejected.
+            None if self.disk.as_ref().is_some_and(|disk| disk.is_full) => Some(LogLimit::QuotaNodes),
             None if self.bounds.quota_bytes.is_some() => Some(LogLimit::Quota),
             None => None,
         }

@@ -28,6 +28,9 @@ const LAPSED: Duration = Duration::from_millis(20);
 /// Interval between two reads of ZooKeeper's quotas, which may change at any time.
 const QUOTA_EVERY: Duration = Duration::from_secs(10);
 
+/// Interval between two reads of a keeper's disk limits. Other writers can fill a disk within seconds.
+const DISK_EVERY: Duration = Duration::from_secs(1);
+
 type Answers = FuturesOrdered<BoxFuture<'static, (u64, Result<(), Refusal>)>>;
 
 /// Writes queued changes to ZooKeeper until the log is stopped and everything is written, or the log fails. Waits for
@@ -94,14 +97,22 @@ pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
     }
 }
 
-/// Reads ZooKeeper's quota at intervals and adapts the log's size limits. Never returns.
+/// Reads ZooKeeper's quota or the limits of a keeper's disk at intervals, and adapts the log's size limits. Never returns.
 async fn follow_quota(shared: &Shared) {
     loop {
-        // If the quota cannot be read, the last known one stays in force.
-        if let Ok(quota) = quota::read(&*shared.store, &shared.names.log).await {
-            shared.core().quota(quota);
+        // If the limits cannot be read, the last known ones stay in force.
+        let mut interval = DISK_EVERY;
+        match quota::read_disk(&*shared.store).await {
+            Ok(Some((quota, disk))) => shared.core().quota(Some(quota), Some(disk)),
+            Err(ReadError::Lost | ReadError::Ended) => {}
+            Ok(None) | Err(ReadError::Refused(_)) => {
+                if let Ok(quota) = quota::read(&*shared.store, &shared.names.log).await {
+                    shared.core().quota(quota, None);
+                }
+                interval = QUOTA_EVERY;
+            }
         }
-        sleep(QUOTA_EVERY).await;
+        sleep(interval).await;
     }
 }
 

@@ -129,6 +129,11 @@ impl LogHandle {
         self.shared.core().room()
     }
 
+    /// Returns the keeper's disk if it limits the log.
+    pub fn limiting_disk(&self) -> Option<super::KeeperDisk> {
+        self.shared.core().limiting_disk().cloned()
+    }
+
     /// Present size of the log and its limits.
     pub fn stats(&self) -> LogStats {
         self.shared.core().stats()

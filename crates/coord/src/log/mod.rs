@@ -39,6 +39,9 @@ pub use follower::{FollowError, LogFollower};
 mod keys;
 pub use keys::KeyMap;
 
+mod quota;
+pub use quota::KeeperDisk;
+
 pub mod reading;
 
 mod bounds;
@@ -50,7 +53,6 @@ mod groups;
 mod index;
 mod names;
 mod open;
-mod quota;
 mod refusals;
 mod store;
 

@@ -72,6 +72,11 @@ impl LogOptions {
         }
         Ok(())
     }
+
+    /// Returns the size of the smallest quota, or share of a keeper's disk, under which these options apply unchanged.
+    pub fn quota_bytes_min(&self) -> u64 {
+        super::bounds::quota_bytes_min(self)
+    }
 }
 
 /// Present size of the log and its limits.

@@ -1,12 +1,26 @@
-//! ZooKeeper's quota on the part of the tree that contains the log.
+//! ZooKeeper's quota on the part of the tree that contains the log, or the limit of a keeper's disk, which acts as one.
 //!
 //! A quota that is used up cannot be relieved by cleaning, because a segment is written before others are deleted. The
 //! log therefore limits itself to less than the quota.
+
+use std::sync::Arc;
 
 use super::store::{ReadError, Store};
 
 /// Parent of the nodes in which ZooKeeper stores quotas. The quota of `/a/b` is below `/zookeeper/quota/a/b`.
 const QUOTAS: &str = "/zookeeper/quota";
+
+/// Path at which a keeper reports the limits of its disk: a line in the form of a quota, followed by the data directory.
+const KEEPER_DISK: &str = "/zookeeper/keeper-disk";
+
+/// The disk of the keeper that stores the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeeperDisk {
+    /// The keeper's data directory, on its own machine.
+    pub dir: Arc<str>,
+    /// True if the volume is nearly full, so that only accepted work should continue.
+    pub is_full: bool,
+}
 
 /// Hard limits of a ZooKeeper quota, with the amounts that all clients together use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +61,18 @@ pub(super) async fn read(store: &dyn Store, path: &str) -> Result<Option<Quota>,
         return Ok((quota != Quota::default()).then_some(quota));
     }
     Ok(None)
+}
+
+/// Reads the limits of a keeper's disk. Returns `None` for ZooKeeper, and for a keeper before release 0.5.0.
+pub(super) async fn read_disk(store: &dyn Store) -> Result<Option<(Quota, KeeperDisk)>, ReadError> {
+    Ok(store.get(KEEPER_DISK).await?.and_then(|report| parse_disk(&text(&report.data))))
+}
+
+fn parse_disk(report: &str) -> Option<(Quota, KeeperDisk)> {
+    let (limits, dir) = report.split_once('\n')?;
+    let number = |name| u64::try_from(value(limits, name)?).ok();
+    let bytes = Some(Share { most: number("byteHardLimit")?, used: number("bytes")? });
+    Some((Quota { bytes, nodes: None }, KeeperDisk { dir: dir.into(), is_full: number("full")? != 0 }))
 }
 
 fn text(data: &[u8]) -> String {

@@ -105,6 +105,8 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
     let mut input = healthy();
     input.stalls.components = [(node("n3"), [("archive".to_owned(), 14_000)].into())].into();
     row("a component is stalled", &input);
+    input.stalls.components = [(node("n3"), [(crate::STARVED_COMPONENT.to_owned(), 14_000)].into())].into();
+    row("a node is starved", &input);
     let mut input = healthy();
     input.stalls.commit_ms = Some(6_000);
     row("commits are stalled", &input);
@@ -144,6 +146,15 @@ pub(super) fn situations(mut row: impl FnMut(&str, &StatusInput)) {
         (LogLimit::QuotaExceeded, "a quota refuses every write"),
         (LogLimit::RequestBytes, "a segment is above jute.maxbuffer"),
     ] {
+        input.log = input.log.map(|log| LogStatus { limit: Some(limit), ..log });
+        row(what, &input);
+    }
+    for (limit, embedded, what) in [
+        (LogLimit::Quota, false, "the log has nearly filled the disk of a keeper"),
+        (LogLimit::QuotaNodes, true, "the volume of an embedded keeper is nearly full"),
+    ] {
+        input.service.kind = Some(CoordinationKind::Keeper);
+        input.service.embedded = embedded;
         input.log = input.log.map(|log| LogStatus { limit: Some(limit), ..log });
         row(what, &input);
     }

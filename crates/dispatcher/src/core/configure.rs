@@ -16,7 +16,7 @@ use proto::level;
 use proto::operate::{Quota, SETTINGS_MAX};
 use proto::schedule::{SCHEDULES_MAX, ScheduleName};
 use schedules::{is_same, schedule_bytes};
-use task_engine::{Now, log_full};
+use task_engine::Now;
 
 use super::Core;
 
@@ -102,7 +102,7 @@ impl Core {
             }
         }
         if bytes > self.engine.definition_room(room) {
-            examined.refusals.push(log_full().message);
+            examined.refusals.push(self.engine.log_is_full().message);
         }
         examined.notes.extend(self.engine.rename_notes(workload));
         examined.refusals.extend(self.too_many(workload));

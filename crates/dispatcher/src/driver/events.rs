@@ -110,7 +110,8 @@ impl Driver {
         room: OwnedSemaphorePermit,
         reply: Reply<Result<Vec<Submitted>, ApiError>>,
     ) {
-        if !tasks.iter().any(|task| self.core.engine.needs_body(task)) {
+        // A full disk rejects every new task, so its payload is not written.
+        if self.core.engine.is_disk_full() || !tasks.iter().any(|task| self.core.engine.needs_body(task)) {
             let tasks = tasks.into_iter().map(|task| (task, None)).collect();
             return self.accept(now, tasks, reply);
         }

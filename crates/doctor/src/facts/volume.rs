@@ -44,6 +44,12 @@ pub(crate) fn read(directory: &Path) -> io::Result<Volume> {
     })
 }
 
+/// Returns the total size of the files of a node's embedded keeper, as far as they are readable.
+pub(crate) fn keeper_bytes(data_dir: &Path) -> u64 {
+    let files = std::fs::read_dir(data_dir.join("keeper")).into_iter().flatten();
+    files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum()
+}
+
 /// Returns `directory`, or the nearest one above it that exists.
 pub(crate) fn existing(directory: &Path) -> &Path {
     directory.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"))

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use coord::log::LogOptions;
+
 use super::permissions::quoted;
 use crate::facts::directory::Directory;
 use crate::facts::volume::{Keeps, Volume};
@@ -21,8 +23,26 @@ const FREE_FILES: u64 = 10_000;
 /// 100 ms.
 const SLOW: Duration = Duration::from_millis(150);
 
+/// The embedded keeper of a node, and the settings of the task log that it stores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Keeper {
+    pub(crate) budget_bytes: u64,
+    pub(crate) reserve_bytes: u64,
+    /// Size of its files.
+    pub(crate) used_bytes: u64,
+}
+
+impl Keeper {
+    /// Returns the disk space below which the keeper limits the task log, in bytes.
+    fn needed_bytes(self) -> u64 {
+        let Self { budget_bytes, reserve_bytes, .. } = self;
+        let log = LogOptions { budget_bytes, reserve_bytes, ..LogOptions::default() };
+        keeper::store::disk_bytes_for(log.quota_bytes_min())
+    }
+}
+
 /// Judges the file system of a data directory.
-pub(crate) fn volume(volume: &Volume) -> Report {
+pub(crate) fn volume(volume: &Volume, keeper: Option<Keeper>) -> Report {
     let path = volume.path.display();
     let mut findings = Vec::new();
     let kind = volume.kind.unwrap_or("a disk");
@@ -42,17 +62,34 @@ pub(crate) fn volume(volume: &Volume) -> Report {
         )),
     }
     let free = bytes(volume.free_bytes);
+    let free_up =
+        format!("free up disk space; to see the usage, run df -h {path}; du -xsh {path}/* | sort -h");
     let full = |severe: bool, what: String| {
         let make = if severe { Finding::error } else { Finding::warning };
-        make(
-            "data-full",
-            what,
-            "when the disk is full, the node stops accepting tasks and an embedded keeper exits",
-            format!("free up disk space; to see the usage, run df -h {path}; du -xsh {path}/* | sort -h"),
-        )
+        match keeper {
+            Some(_) => make(
+                "data-full",
+                what,
+                "the task log is limited to less than its budget, and submissions are rejected before the disk is full",
+                format!("lower tasks.log_bytes_budget, or {free_up}"),
+            ),
+            None => make(
+                "data-full",
+                what,
+                "when the disk is full, the node stops accepting tasks",
+                free_up.clone(),
+            ),
+        }
     };
-    if volume.free_bytes < FREE_BYTES {
-        let what = format!("{path} has only {free} free (recommended: at least {})", bytes(FREE_BYTES));
+    let for_keeper = keeper.map_or(0, |it| it.needed_bytes().saturating_sub(it.used_bytes));
+    let recommended = FREE_BYTES.saturating_add(for_keeper);
+    if volume.free_bytes < recommended {
+        let share = keeper.map_or_else(String::new, |it| {
+            let (share, budget) = (bytes(for_keeper), bytes(it.budget_bytes));
+            format!(", including {share} for the embedded keeper with a task log budget of {budget}")
+        });
+        let what =
+            format!("{path} has only {free} free (recommended: at least {}{share})", bytes(recommended));
         findings.push(full(volume.free_bytes < FREE_BYTES_LEAST, what));
     } else if let Some(files) = volume.free_files.filter(|files| *files < FREE_FILES) {
         findings.push(full(false, format!("{path} has only {files} free inodes (see df -i)")));
@@ -154,7 +191,31 @@ mod tests {
             (Volume { free_files: Some(99), ..good }, vec!["data-full"]),
         ];
         for (facts, expected) in rows {
-            assert_eq!(ids(&volume(&facts)), expected, "{facts:?}");
+            assert_eq!(ids(&volume(&facts, None)), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn the_recommended_space_follows_the_budget_of_an_embedded_keeper() {
+        let rows = [
+            (256, 0, 1_600, true),
+            (256, 0, 1_601, false),
+            (256, 600, 1_001, false),
+            (64, 0, 928, true),
+            (64, 0, 929, false),
+            (1_024, 0, 4_400, true),
+        ];
+        for (budget, used, free, is_short) in rows {
+            let keeper =
+                Keeper { budget_bytes: budget << 20, reserve_bytes: 32 << 20, used_bytes: used << 20 };
+            let path = "/data".into();
+            let facts =
+                Volume { path, keeps: Keeps::Files, kind: None, free_bytes: free << 20, free_files: None };
+            assert_eq!(
+                ids(&volume(&facts, Some(keeper))) == ["data-full"],
+                is_short,
+                "{keeper:?} with {free} MiB"
+            );
         }
     }
 

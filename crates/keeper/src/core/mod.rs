@@ -28,9 +28,11 @@
 //! - Authentication is handled in order with the connection's other requests. ZooKeeper handles it before earlier requests.
 //! - Null paths are always malformed. ZooKeeper accepts them in `sync` and `addWatch`, and fails later.
 //! - Sessions, watches, identities and the results of a multi-read have limits, see [`Settings`]. ZooKeeper has none.
+//! - Clients can read a [`DiskReport`].
 
 mod connection;
 mod containers;
+mod disk;
 mod dispatch;
 mod expiry;
 mod identity;
@@ -54,6 +56,7 @@ use clock::Instant;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
+pub use disk::DiskReport;
 pub use output::{Effect, Output};
 pub use settings::{ConnId, Now, Settings};
 pub use stats::{ConnectionInfo, ConnectionStats, Latency, Stats, WatchCounts};
@@ -78,6 +81,7 @@ pub struct Core {
     containers: ContainerRounds,
     watches: Watches,
     stats: Stats,
+    disk: Option<DiskReport>,
 }
 
 impl Core {
@@ -103,6 +107,7 @@ impl Core {
             containers,
             watches: Watches::default(),
             stats: Stats::default(),
+            disk: None,
         };
         core.plan_containers(now);
         core

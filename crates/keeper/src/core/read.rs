@@ -67,6 +67,9 @@ impl Core {
                 found
             }
             Request::GetData { path, watch } => {
+                if let Some(report) = self.disk_report(path) {
+                    return Ok(report);
+                }
                 let found = self.state.data(ids, path)?;
                 if *watch {
                     self.watches.data.add(path, conn, Mode::Once);

@@ -22,8 +22,8 @@ use super::control::{Control, Ending};
 use super::log::{BeforeSync, Jobs, Log, Report};
 use super::net::{self, Listener, Stream};
 use super::{Failure, LOG_PERIOD, Options, StartError};
-use crate::core::Core;
-use crate::store::{self, Store};
+use crate::core::{Core, DiskReport};
+use crate::store::{self, Space, Store};
 
 /// Outcome of a server's run.
 #[derive(Clone, Debug)]
@@ -148,7 +148,7 @@ impl Engine {
             options.connections_max = connections_max;
         }
         let started = (|| {
-            let (store, state) =
+            let (mut store, state) =
                 Store::open(&options.data_dir, store_options(&options)).map_err(StartError::Store)?;
             let listener = Listener::bind(options.listen)
                 .map_err(|source| StartError::Listen { address: options.listen, source })?;
@@ -173,11 +173,13 @@ impl Engine {
                      the record was never acknowledged"
                 );
             }
+            store.manage_space(state.image_bytes());
+            let space = store.space();
             let (log, reports) =
                 Log::start(store, before_sync, Arc::clone(&control)).map_err(StartError::Thread)?;
-            Ok((listener, log, reports, state))
+            Ok((listener, log, reports, state, space))
         })();
-        let (listener, log, reports, state) = match started {
+        let (listener, log, reports, state, space) = match started {
             Ok(started) => started,
             Err(error) => return Err((error, ready)),
         };
@@ -195,13 +197,15 @@ impl Engine {
         );
         let connections = Rc::new(RefCell::new(connections));
         let synced = Rc::new(Notify::new());
-        let disk = Disk {
+        let mut disk = Disk {
             connections: Rc::clone(&connections),
             commit,
             synced: Rc::clone(&synced),
             jobs: log.jobs().clone(),
             reports,
+            space: None,
         };
+        disk.publish(space);
         let disk = {
             let mut set = JoinSet::new();
             set.spawn_local(disk.serve());
@@ -409,6 +413,8 @@ struct Disk {
     synced: Rc<Notify>,
     jobs: Jobs,
     reports: mpsc::Receiver<Report>,
+    /// The limits that were last published.
+    space: Option<Space>,
 }
 
 impl Disk {
@@ -423,7 +429,8 @@ impl Disk {
                 report = self.reports.recv() => report,
             };
             match report {
-                Some(Report::Synced { groups, txns, snapshot_due }) => {
+                Some(Report::Synced { groups, txns, snapshot_due, space }) => {
+                    self.publish(space);
                     let mut connections = self.connections.borrow_mut();
                     connections.control.hold_while_paused();
                     connections.synced(groups, txns, snapshot_due);
@@ -436,11 +443,21 @@ impl Disk {
         }
     }
 
+    /// Makes the limits of the disk available to clients.
+    fn publish(&mut self, space: Option<Space>) {
+        let Some(Space { data_bytes_max, is_full }) = space.filter(|_| space != self.space) else { return };
+        self.space = space;
+        let mut connections = self.connections.borrow_mut();
+        let dir = &connections.options.data_dir;
+        let dir = std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string();
+        connections.core.report_disk(DiskReport { dir, data_bytes_max, is_full });
+    }
+
     fn hand_over(&self) {
         let mut connections = self.connections.borrow_mut();
         connections.control.hold_while_paused();
         if let Some((txns, image)) = connections.commit() {
-            self.jobs.write(txns, image);
+            self.jobs.write(txns, connections.core.state().image_bytes(), image);
         }
     }
 }

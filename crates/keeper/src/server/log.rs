@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::fmt::{self, Debug, Formatter};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,7 +17,7 @@ use tracing::{error, info};
 use super::control::Control;
 use super::group::GROUPS_MAX;
 use crate::state::{Image, Txn};
-use crate::store::{SnapshotDone, SnapshotJob, Store};
+use crate::store::{SnapshotDone, SnapshotJob, Space, Store};
 
 /// Capacity of the queues to and from the log thread. It suffices for all groups and for the messages that end a snapshot
 /// and the server, so senders never have to wait.
@@ -24,7 +25,7 @@ const JOBS: usize = GROUPS_MAX + 4;
 
 enum Job {
     /// Write and sync these transactions. Then begin a snapshot, if there is an image of the state.
-    Write(Vec<Txn>, Option<Snapshot>),
+    Write { txns: Vec<Txn>, state_bytes: u64, snapshot: Option<Snapshot> },
     /// The snapshot's thread has ended; `None` if it panicked.
     SnapshotDone(Option<SnapshotDone>),
     /// Close the log in order and end.
@@ -42,7 +43,7 @@ struct Snapshot {
 #[derive(Debug)]
 pub(super) enum Report {
     /// `groups` further groups of transactions are on disk. `txns` returns their buffer for reuse.
-    Synced { groups: usize, txns: Vec<Txn>, snapshot_due: bool },
+    Synced { groups: usize, txns: Vec<Txn>, snapshot_due: bool, space: Option<Space> },
     /// A write or sync failed. This is the last report.
     Failed(io::Error),
     /// The log is closed. This is the last report.
@@ -78,11 +79,12 @@ fn start_snapshot(
 pub(super) struct Jobs(SyncSender<Job>);
 
 impl Jobs {
-    /// Queues the transactions of a group, and a snapshot if there is an image.
-    pub(super) fn write(&self, txns: Vec<Txn>, image: Option<Image>) {
+    /// Queues the transactions of a group, and a snapshot if there is an image. `state_bytes` is the size of the state after
+    /// the transactions.
+    pub(super) fn write(&self, txns: Vec<Txn>, state_bytes: u64, image: Option<Image>) {
         // If the thread has ended, its reports tell why.
         let snapshot = image.map(|image| Snapshot { image, done: self.0.clone() });
-        let _ = self.0.send(Job::Write(txns, snapshot));
+        let _ = self.0.send(Job::Write { txns, state_bytes, snapshot });
     }
 }
 
@@ -172,35 +174,37 @@ impl Writer {
 
     /// Handles jobs until the server ends. Returns whether the log is to be closed in order.
     fn serve(&mut self, queue: &Receiver<Job>) -> io::Result<bool> {
-        let mut next = None;
+        let mut deferred = VecDeque::new();
         loop {
             // A paused engine sends no jobs, so this thread pauses with it.
-            let job = next.take().or_else(|| queue.recv().ok());
+            let job = self.next_job(queue, &mut deferred);
             if self.control.aborted() {
                 return Ok(false);
             }
             match job {
-                Some(Job::Write(mut txns, mut snapshot)) => {
+                Some(Job::Write { mut txns, mut state_bytes, mut snapshot }) => {
                     let mut groups = 1;
                     // One sync covers all waiting groups. An image must be taken right after its own group, so no group is
                     // added behind one.
-                    while snapshot.is_none() && next.is_none() {
+                    while snapshot.is_none() && deferred.is_empty() {
                         match queue.try_recv() {
-                            Ok(Job::Write(mut more, image)) => {
+                            Ok(Job::Write { txns: mut more, state_bytes: bytes, snapshot: image }) => {
                                 groups += 1;
                                 txns.append(&mut more);
+                                state_bytes = bytes;
                                 snapshot = image;
                             }
-                            Ok(other) => next = Some(other),
+                            Ok(other) => deferred.push_back(other),
                             Err(_) => break,
                         }
                     }
                     self.write(&txns)?;
+                    self.store.manage_space(state_bytes);
                     if let Some(snapshot) = snapshot {
                         self.begin_snapshot(snapshot)?;
                     }
                     let snapshot_due = self.store.snapshot_due();
-                    let report = Report::Synced { groups, txns, snapshot_due };
+                    let report = Report::Synced { groups, txns, snapshot_due, space: self.store.space() };
                     if self.report.blocking_send(report).is_err() {
                         return Ok(false);
                     }
@@ -218,6 +222,18 @@ impl Writer {
                 None => return Ok(false),
             }
         }
+    }
+
+    /// Waits for the next job. Defers writes for which the disk has space only after the running snapshot; the engine sends at
+    /// most [`GROUPS_MAX`] of them.
+    fn next_job(&self, queue: &Receiver<Job>, deferred: &mut VecDeque<Job>) -> Option<Job> {
+        while self.store.outruns_snapshot() && deferred.iter().all(|job| matches!(job, Job::Write { .. })) {
+            match queue.recv().ok()? {
+                done @ Job::SnapshotDone(_) => return Some(done),
+                job => deferred.push_back(job),
+            }
+        }
+        deferred.pop_front().or_else(|| queue.recv().ok())
     }
 
     fn write(&mut self, txns: &[Txn]) -> io::Result<()> {

@@ -41,6 +41,7 @@
 //! | watches of a connection | `watches_per_connection_max` in [`Options::core`] | the connection is closed |
 //! | watches of all connections | 2,000,000 | the connection with the most is closed |
 //! | groups handed to the log thread | 32 | further transactions join the next group |
+//! | disk space for the log during a snapshot | the [reserve](crate::store::Store::manage_space) and the free space | writes wait for the snapshot |
 //!
 //! # Invariants
 //!
@@ -49,7 +50,7 @@
 //! - **No session expires because the server did not read its pings**: neither while its connection waits for the disk, nor
 //!   right after the engine was stalled.
 //! - **A failed write or sync ends the server**: connections are closed, [`Server::failed`] returns the reason, and nothing is
-//!   retried.
+//!   retried. A full volume is such a failure only once the reserve is used up.
 //! - **A panic ends the server**, whether in the engine or in the task of one connection.
 //! - **Every thread and task is joined.** The exception is a log thread that hangs in the disk when its server is aborted:
 //!   it ends by itself later, and a warning is logged.

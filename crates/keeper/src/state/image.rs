@@ -28,6 +28,8 @@ const END: &[u8; 4] = b"end\n";
 /// Version of the format of stored images. Must be raised with every change to the format that earlier releases would
 /// misread.
 const VERSION: u8 = 1;
+/// Typical size of a session, or of a znode without its name and data, in bytes.
+const ENTRY_BYTES: u64 = 48;
 
 /// Error from reading an image.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +81,12 @@ impl State {
     pub fn image(&self) -> Image {
         // All other fields are derived from these.
         Image { slab: self.tree.slab().clone(), sessions: self.sessions.clone(), last_zxid: self.last_zxid }
+    }
+
+    /// Returns an estimate of the bytes that [`Image::write_to`] would write.
+    #[must_use]
+    pub fn image_bytes(&self) -> u64 {
+        self.tree.size().unsigned_abs() + (self.tree.len() + self.sessions.len()) as u64 * ENTRY_BYTES
     }
 
     /// Reads a state that [`Image::write_to`] has written, and nothing beyond it. Reads in small pieces, so pass a buffered

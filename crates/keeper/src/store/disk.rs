@@ -8,7 +8,15 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
+use rustix::process::{Resource, getrlimit};
+
+use super::space::Volume;
+
+/// Returns true if an operation failed because the volume or the user's quota is full.
+pub(super) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
 
 /// A directory of files.
 pub(super) trait Disk: Debug + Send + Sync {
@@ -20,6 +28,12 @@ pub(super) trait Disk: Debug + Send + Sync {
 
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
+
+    /// Returns the length of a file in bytes.
+    fn len(&self, name: &str) -> io::Result<u64>;
+
+    /// Returns the size of the file system, or `None` if it reports none.
+    fn volume(&self) -> Option<Volume>;
 
     /// Renames a file; replaces `to` if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -47,6 +61,9 @@ pub(super) trait DiskFile: Debug + Send {
 
     /// Truncates the file, or extends it with zeros.
     fn set_len(&mut self, len: u64) -> io::Result<()>;
+
+    /// Allocates blocks for `range` and extends the file to its end. After an error, a part of the range may be allocated.
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()>;
 
     /// Makes all writes durable (fdatasync).
     ///
@@ -113,6 +130,18 @@ impl Disk for RealDisk {
         Ok(Box::new(RealFile(OpenOptions::new().read(true).write(true).open(self.path(name))?)))
     }
 
+    fn len(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.path(name))?.len())
+    }
+
+    fn volume(&self) -> Option<Volume> {
+        let found = statvfs(&self.dir).ok().filter(|found| found.f_blocks > 0)?;
+        Some(Volume {
+            total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
+            free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
+        })
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path(from), self.path(to))
     }
@@ -157,6 +186,14 @@ impl DiskFile for RealFile {
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
+    }
+
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
+        // The kernel would terminate the process with SIGXFSZ.
+        if getrlimit(Resource::Fsize).current.is_some_and(|bytes_max| range.end > bytes_max) {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        Ok(fallocate(&self.0, FallocateFlags::empty(), range.start, range.end - range.start)?)
     }
 
     fn sync(&mut self) -> io::Result<()> {

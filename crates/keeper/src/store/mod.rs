@@ -9,6 +9,7 @@
 //! <data_dir>/lock                         locked (flock) while a server uses the directory; holds its process id
 //! <data_dir>/log.<zxid>                   a segment of the log: the transactions after <zxid> (16 hex digits)
 //! <data_dir>/snapshot.<zxid>              the whole state after transaction <zxid>
+//! <data_dir>/reserve                      no data; holds disk space for the log and the next snapshot
 //! <data_dir>/log.tmp, snapshot.tmp        incomplete files; removed when the directory is opened
 //! ```
 //!
@@ -32,14 +33,17 @@
 //!
 //! - **A transaction is acknowledged only after the fdatasync that covers its record.** After a failed write or sync, the
 //!   store refuses all further calls, because a second fdatasync may report success for pages that the kernel has dropped.
-//!   (Failures while a new segment still has its temporary name affect no record and are tolerated.)
+//!   (Failures while a new segment still has its temporary name affect no record and are tolerated. A write
+//!   that finds the volume full is repeated with space from the reserve.)
 //! - **Files appear complete.** Segments and snapshots are written under a temporary name, synced and renamed, and the
 //!   directory is synced, before anything relies on them.
 //! - **Order of a rotation**: sync the log; create the next segment; seal the old one; then append to the next one and write
 //!   the snapshot that it starts from. So a snapshot never holds a transaction that the log could lose, and every snapshot
 //!   has its segment. A segment that is sealed, or older than a snapshot, proves that a later one must exist.
 //! - **Order of pruning**: delete old snapshots; sync the directory; delete the segments that only those needed. The newest
-//!   [`Options::snapshots_kept`] snapshots are kept, and all segments from the oldest of them on.
+//!   [`Options::snapshots_kept`] snapshots are kept, and all segments from the oldest of them on. If space is short, only the
+//!   newest one that this store has written or read is kept.
+//! - **The space for the next snapshot is allocated in advance**, see [`Store::manage_space`].
 //! - **The recovered state is durable.** Complete records that a killed process had written but not synced are part of it, so
 //!   recovery syncs the log before anyone reads the state.
 //!
@@ -71,24 +75,32 @@
 
 mod disk;
 mod error;
+mod job;
 mod lock;
+mod prune;
 mod record;
 mod recovery;
+mod reserve;
 mod segment;
 mod snapshot;
+mod space;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::disk::{Disk, RealDisk};
+use self::disk::{Disk, RealDisk, is_out_of_space};
 pub use self::error::OpenError;
+pub use self::job::{SnapshotDone, SnapshotJob};
 use self::lock::Lock;
 use self::record::Kind;
+pub use self::reserve::RESERVE;
+use self::reserve::{Contents, Reserve};
 use self::segment::Writer;
+pub use self::space::{Space, disk_bytes_for};
 use crate::state::{Image, State, Txn};
 
 /// Configuration of a [`Store`].
@@ -99,7 +111,7 @@ pub struct Options {
     pub snapshot_every_txns: u64,
     /// Bytes of log after which a snapshot is due. Bounds the size of a segment and the time of recovery. Default 64 MiB.
     pub snapshot_every_bytes: u64,
-    /// Number of snapshots to keep, at least 1. The log is kept back to the oldest of these snapshots. Default 3.
+    /// Number of snapshots to keep if there is space, at least 1. The log is kept back to the oldest of these snapshots. Default 3.
     pub snapshots_kept: usize,
 }
 
@@ -156,7 +168,8 @@ pub struct Store {
     synced: i64,
     txns_since_snapshot: u64,
     bytes_since_snapshot: u64,
-    snapshot_running: bool,
+    contents: Contents,
+    reserve: Reserve,
     /// Set to make a running snapshot end early, so that the server can end.
     given_up: Arc<AtomicBool>,
     failed: bool,
@@ -195,7 +208,13 @@ impl Store {
             synced: report.last_zxid,
             txns_since_snapshot: report.txns_replayed,
             bytes_since_snapshot: report.bytes_replayed,
-            snapshot_running: false,
+            contents: Contents {
+                base: report.snapshot_zxid.unwrap_or(0),
+                is_snapshot_running: false,
+                appended_bytes: 0,
+                state_bytes: 0,
+            },
+            reserve: Reserve::default(),
             given_up: Arc::default(),
             failed: false,
             recovery: report,
@@ -238,7 +257,7 @@ impl Store {
                 })?;
                 last = txn.zxid;
             }
-            store.writer.write(&store.buffer)?;
+            store.write_buffer()?;
             store.last = last;
             store.txns_since_snapshot += txns.len() as u64;
             store.bytes_since_snapshot += store.buffer.len() as u64;
@@ -246,6 +265,12 @@ impl Store {
             store.buffer.shrink_to(1024 * 1024);
             Ok(())
         })
+    }
+
+    fn write_buffer(&mut self) -> io::Result<()> {
+        let bytes = self.buffer.len() as u64;
+        self.contents.appended_bytes += bytes;
+        self.reserve.cover(bytes, || self.writer.write(&self.buffer))
     }
 
     /// Makes all appended transactions durable with one fdatasync. Does nothing if they are durable already.
@@ -264,12 +289,49 @@ impl Store {
         })
     }
 
-    /// Returns whether a snapshot is due. Always `false` while a snapshot is being written.
+    /// Allocates disk space for the log and for a snapshot of `state_bytes`, so that other writers cannot take it, and deletes
+    /// older snapshots if that is necessary. Call this after each sync; it is cheap unless the usage has changed.
+    pub fn manage_space(&mut self, state_bytes: u64) {
+        self.contents.state_bytes = state_bytes;
+        let was_full = self.space().is_some_and(|space| space.is_full);
+        if let Err(error) = self.reserve.adjust(&*self.disk, self.contents) {
+            tracing::debug!(%error, "failed to adjust the disk reserve; retrying after the next write");
+        }
+        match (was_full, self.space().is_some_and(|space| space.is_full)) {
+            (false, true) => tracing::warn!(
+                dir = %self.disk.path("").display(),
+                "the keeper's disk is nearly full, so taskd rejects new tasks; free up disk space"
+            ),
+            (true, false) => tracing::info!("the keeper's disk has free space again"),
+            _ => {}
+        }
+    }
+
+    /// Returns the limits that [`Store::manage_space`] has determined, or `None` if the size of the volume is unknown.
+    #[must_use]
+    pub fn space(&self) -> Option<Space> {
+        self.reserve.division().map(|division| division.space())
+    }
+
+    /// Returns whether a snapshot is due, which is earlier if space is short. Always `false` while a snapshot is being written
+    /// or does not fit.
     #[must_use]
     pub fn snapshot_due(&self) -> bool {
-        !self.snapshot_running
-            && (self.txns_since_snapshot >= self.options.snapshot_every_txns
-                || self.bytes_since_snapshot >= self.options.snapshot_every_bytes)
+        let is_regular = self.txns_since_snapshot >= self.options.snapshot_every_txns
+            || self.bytes_since_snapshot >= self.options.snapshot_every_bytes;
+        let is_due = self.reserve.division().map_or(is_regular, |it| {
+            // A snapshot that fails or frees nothing must not be repeated after every write.
+            let may_repeat = self.bytes_since_snapshot >= it.usage.volume.step_bytes();
+            it.usage.snapshot_fits() && (is_regular || may_repeat && it.usage.needs_snapshot(it.limit))
+        });
+        is_due && !self.contents.is_snapshot_running
+    }
+
+    /// Returns true if further appends should wait for the running snapshot, because they would take the space of the next one.
+    #[must_use]
+    pub fn outruns_snapshot(&self) -> bool {
+        self.contents.is_snapshot_running
+            && self.reserve.division().is_some_and(|it| it.usage.is_exhausted(it.limit))
     }
 
     /// Begins a new log segment, and returns the job of writing `image` as a snapshot. `image` must be the state after the
@@ -278,17 +340,17 @@ impl Store {
     /// Run the job on another thread, and pass its result to [`Store::finished_snapshot`]. Until then no other snapshot can
     /// begin.
     ///
-    /// Returns `None` if the new segment cannot be created, for lack of disk space or file descriptors. The log then
-    /// continues in the present segment, until the next snapshot is due.
+    /// Returns `None` if a file cannot be created, for lack of disk space or file descriptors. The log then
+    /// continues until the next snapshot is due.
     ///
     /// # Errors
     ///
     /// As [`Store::append`]; also when a snapshot is running, or `image` is of another transaction.
     pub fn begin_snapshot(&mut self, image: Image) -> io::Result<Option<SnapshotJob>> {
         self.sync()?;
-        self.run_or_fail("rotate", |store| {
+        let job = self.run_or_fail("rotate", |store| {
             let wrong = |message| Err(io::Error::new(io::ErrorKind::InvalidInput, message));
-            if store.snapshot_running {
+            if store.contents.is_snapshot_running {
                 return wrong("a snapshot is already in progress".to_owned());
             }
             if image.last_zxid() != store.last {
@@ -300,6 +362,7 @@ impl Store {
             }
             store.txns_since_snapshot = 0;
             store.bytes_since_snapshot = 0;
+            store.reserve.release(segment::NEW_BYTES);
             // A segment without transactions already starts at this zxid, so no new one is needed.
             if store.writer.base() != store.last
                 && let Some(error) = store.rotate()?
@@ -311,16 +374,40 @@ impl Store {
                 );
                 return Ok(None);
             }
-            store.snapshot_running = true;
+            store.reserve.release(store.contents.state_bytes);
+            let file = match snapshot::prepare(&*store.disk, store.contents.state_bytes) {
+                Ok(file) => file,
+                Err(error) => {
+                    store.failed_snapshot(&error);
+                    return Ok(None);
+                }
+            };
+            store.contents.is_snapshot_running = true;
             Ok(Some(SnapshotJob {
                 disk: Arc::clone(&store.disk),
                 _lock: store.lock.clone(),
                 zxid: store.last,
                 image,
-                kept: store.options.snapshots_kept.max(1),
+                file,
+                kept: store.options.snapshots_kept,
                 given_up: Arc::clone(&store.given_up),
             }))
-        })
+        })?;
+        self.manage_space_again();
+        Ok(job)
+    }
+
+    /// Repeats [`Store::manage_space`], if it is in use, after the files have changed.
+    fn manage_space_again(&mut self) {
+        if self.reserve.invalidate() {
+            self.manage_space(self.contents.state_bytes);
+        }
+    }
+
+    fn failed_snapshot(&self, error: &dyn std::fmt::Display) {
+        // Frees the disk space, which the log may need. If this fails, the next start removes the file.
+        let _ = self.disk.remove(snapshot::TEMPORARY);
+        tracing::warn!(%error, "failed to write a snapshot; keeping the log until the next snapshot");
     }
 
     /// Continues the log in a new segment. If the new segment cannot be created, returns the reason, and the log continues
@@ -343,22 +430,25 @@ impl Store {
             };
         }
         self.disk.sync_names()?;
-        std::mem::replace(&mut self.writer, next).seal(self.last)?;
+        let mut previous = std::mem::replace(&mut self.writer, next);
+        self.reserve.cover(record::HEADER_BYTES as u64, || previous.seal(self.last))?;
+        previous.sync()?;
         Ok(None)
     }
 
     /// Takes the result of the [`SnapshotJob`] that ran, and logs a failure. After a failed snapshot the log grows until the
     /// next snapshot.
     pub fn finished_snapshot(&mut self, done: &SnapshotDone) {
-        self.snapshot_running = false;
+        self.contents.is_snapshot_running = false;
         let zxid = done.zxid;
         match &done.written {
-            Ok(bytes) => tracing::debug!(zxid, bytes, "wrote a snapshot"),
-            Err(error) => tracing::warn!(
-                zxid, %error,
-                "failed to write a snapshot; keeping the log until the next snapshot"
-            ),
+            Ok(bytes) => {
+                self.contents.base = zxid;
+                tracing::debug!(zxid, bytes, "wrote a snapshot");
+            }
+            Err(error) => self.failed_snapshot(error),
         }
+        self.manage_space_again();
         if let Err(error) = &done.pruned {
             tracing::warn!(
                 zxid, %error,
@@ -369,8 +459,9 @@ impl Store {
 
     /// Treats the running [`SnapshotJob`] as failed, when its thread ended without a result.
     pub fn lost_snapshot(&mut self) {
-        self.snapshot_running = false;
-        tracing::warn!("a snapshot did not complete; keeping the log until the next snapshot");
+        self.contents.is_snapshot_running = false;
+        self.failed_snapshot(&"its thread ended without a result");
+        self.manage_space_again();
     }
 
     /// Makes the running [`SnapshotJob`] and all later jobs fail soon, so that the server can end.
@@ -388,7 +479,7 @@ impl Store {
         self.run_or_fail("close", |store| {
             store.buffer.clear();
             record::push(&mut store.buffer, Kind::Closed, store.last, store.last, store.last, |_| {})?;
-            store.writer.write(&store.buffer)?;
+            store.write_buffer()?;
             store.writer.sync()
         })
     }
@@ -407,97 +498,11 @@ impl Store {
         run(self).map_err(|error| {
             self.failed = true;
             let path = self.disk.path(&segment::name(self.writer.base()));
-            let hint = match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                    "; free up disk space and restart"
-                }
-                _ => "",
-            };
+            let hint = if is_out_of_space(&error) { "; free up disk space and restart" } else { "" };
             io::Error::new(
                 error.kind(),
                 format!("failed to {step} the log {}: {error}{hint}", path.display()),
             )
         })
     }
-}
-
-/// Job that writes a snapshot and deletes the files that it replaces. Keeps the directory locked.
-#[derive(Debug)]
-pub struct SnapshotJob {
-    disk: Arc<dyn Disk>,
-    _lock: Option<Arc<Lock>>,
-    zxid: i64,
-    image: Image,
-    kept: usize,
-    given_up: Arc<AtomicBool>,
-}
-
-impl SnapshotJob {
-    #[cfg(test)]
-    pub(crate) fn is_given_up(&self) -> bool {
-        self.given_up.load(Ordering::Relaxed)
-    }
-
-    /// Writes the snapshot; blocks until it is durable. A job that is dropped instead counts as a failed snapshot.
-    #[must_use]
-    pub fn run(self) -> SnapshotDone {
-        let written = snapshot::write(&*self.disk, self.zxid, |out| {
-            self.image.write_to(UnlessGivenUp { out, given_up: &self.given_up })
-        });
-        let pruned = match &written {
-            Ok(_) => self.prune(),
-            Err(_) => {
-                // Frees the disk space, which the log may need. If this fails, the next start removes the file.
-                let _ = self.disk.remove(snapshot::TEMPORARY);
-                Ok(())
-            }
-        };
-        SnapshotDone { zxid: self.zxid, written, pruned }
-    }
-
-    fn prune(&self) -> io::Result<()> {
-        let names = self.disk.list()?;
-        let snapshots: Vec<i64> = names.iter().filter_map(|name| snapshot::zxid_of(name)).collect();
-        let Some(first_kept) = snapshots.len().checked_sub(self.kept) else { return Ok(()) };
-        let Some(oldest) = snapshots.get(first_kept).copied() else { return Ok(()) };
-        for zxid in &snapshots[..first_kept] {
-            self.disk.remove(&snapshot::name(*zxid))?;
-        }
-        // The deletion of old snapshots must be durable before their segments go: a snapshot without its segment is treated
-        // as damage.
-        self.disk.sync_names()?;
-        for base in names.iter().filter_map(|name| segment::base_of(name)).filter(|base| *base < oldest) {
-            self.disk.remove(&segment::name(base))?;
-        }
-        Ok(())
-    }
-}
-
-/// Writer that fails once the running snapshot was given up, see [`Store::give_up_snapshots`].
-struct UnlessGivenUp<'a> {
-    out: &'a mut dyn Write,
-    given_up: &'a AtomicBool,
-}
-
-impl Write for UnlessGivenUp<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.given_up.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the server is shutting down"));
-        }
-        self.out.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
-}
-
-/// Result of a [`SnapshotJob`].
-#[derive(Debug)]
-pub struct SnapshotDone {
-    zxid: i64,
-    /// Length of the snapshot in bytes.
-    written: io::Result<u64>,
-    /// Result of deleting the files that the snapshot replaces.
-    pruned: io::Result<()>,
 }

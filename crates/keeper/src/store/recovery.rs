@@ -175,8 +175,8 @@ fn follow_up(
     if !scanned.sealed {
         // The server crashed after it had created the next segment, and before it sealed this one.
         segment::truncate(&mut *file, &mut scanned).map_err(OpenError::io("truncate", path))?;
-        let sealed = Writer::resume(file, &scanned).seal(scanned.last);
-        sealed.map_err(OpenError::io("seal", path))?;
+        let mut writer = Writer::resume(file, &scanned);
+        writer.seal(scanned.last).and_then(|()| writer.sync()).map_err(OpenError::io("seal", path))?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::disk::{Disk, DiskFile, Window};
+use super::disk::{Disk, DiskFile, Window, is_out_of_space};
 use super::error::OpenError;
 use super::record::{self, Kind, Unreadable};
 
@@ -17,6 +17,8 @@ pub(super) const TEMPORARY: &str = "log.tmp";
 /// reach them.
 const AHEAD_BYTES_MIN: u64 = if cfg!(test) { 2048 } else { 64 * 1024 };
 const AHEAD_BYTES_MAX: u64 = if cfg!(test) { 4096 } else { 256 * 1024 };
+/// Size of a new segment.
+pub(super) const NEW_BYTES: u64 = HEADER_BYTES + AHEAD_BYTES_MIN;
 /// Size of a write after which no zeros follow. Such writes would use them up after a few syncs, and double the disk traffic.
 const LARGE_WRITE_BYTES: usize = 32 * 1024;
 /// Step in which synced records are dropped from the page cache. The latest step remains cached.
@@ -97,7 +99,8 @@ impl Writer {
         self.base
     }
 
-    /// Appends records with one write. They are durable after [`Writer::sync`].
+    /// Appends records with one write. They are durable after [`Writer::sync`]. A write that failed for lack of space can be
+    /// repeated.
     pub(super) fn write(&mut self, records: &[u8]) -> io::Result<()> {
         self.file.write_at(self.end, records)?;
         self.end += records.len() as u64;
@@ -108,8 +111,7 @@ impl Writer {
             }
             match self.zero_ahead() {
                 // The records themselves have been written. If the disk stays full, the next write fails.
-                Err(error)
-                    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
+                Err(error) if is_out_of_space(&error) => {}
                 result => result?,
             }
         }
@@ -139,13 +141,13 @@ impl Writer {
     }
 
     /// Ends the segment with a record that says that a further segment follows, and frees unused space. The next segment
-    /// must exist already, because recovery refuses to start without it from now on.
-    pub(super) fn seal(mut self, last: i64) -> io::Result<()> {
+    /// must exist already, because recovery refuses to start without it from now on. The record is durable after
+    /// [`Writer::sync`].
+    pub(super) fn seal(&mut self, last: i64) -> io::Result<()> {
         let mut seal = Vec::new();
         record::push(&mut seal, Kind::Sealed, last, last, last, |_| {})?;
         self.file.write_at(self.end, &seal)?;
-        self.file.set_len(self.end + seal.len() as u64)?;
-        self.file.sync()
+        self.file.set_len(self.end + seal.len() as u64)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use super::disk::{Disk, DiskFile, Window};
+use super::disk::{Disk, DiskFile, Window, is_out_of_space};
 use super::error::OpenError;
 use super::segment;
 use crate::state::{Image, ImageError, State};
@@ -48,14 +48,23 @@ fn piece_crc(offset: u64, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Writes a snapshot, with `body` to write its content, and returns its length in bytes. The file gets its name only once
-/// it is complete and durable.
+/// Creates the file of a snapshot under its temporary name, and allocates `bytes` for it if the file system can.
+pub(super) fn prepare(disk: &dyn Disk, bytes: u64) -> io::Result<Box<dyn DiskFile>> {
+    let mut file = disk.create(TEMPORARY)?;
+    match (bytes > 0).then(|| file.allocate(0..bytes)) {
+        Some(Err(error)) if is_out_of_space(&error) => Err(error),
+        _ => Ok(file),
+    }
+}
+
+/// Writes a snapshot into a [prepared](prepare) file, with `body` to write its content, and returns its length in bytes. The
+/// file gets its name only once it is complete and durable.
 pub(super) fn write(
     disk: &dyn Disk,
+    mut file: Box<dyn DiskFile>,
     zxid: i64,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let mut file = disk.create(TEMPORARY)?;
     file.write_at(0, &header(zxid))?;
     let mut pieces =
         Pieces { file, offset: HEADER_BYTES, unsynced: 0, piece: Vec::with_capacity(PIECE_BYTES) };
@@ -64,6 +73,7 @@ pub(super) fn write(
     // An empty piece ends the body.
     pieces.put()?;
     let Pieces { mut file, offset, .. } = pieces;
+    file.set_len(offset)?;
     file.sync()?;
     disk.rename(TEMPORARY, &name(zxid))?;
     disk.sync_names()?;

@@ -13,7 +13,7 @@ use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 use super::Engine;
 use super::unique::record_growth;
 use crate::effect::Effect;
-use crate::errors::{Rejection, log_full};
+use crate::errors::{Rejection, disk_full, log_full};
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
 /// 64 KiB, or the leader could not write it.
@@ -172,6 +172,9 @@ impl Engine {
 
     /// Returns the error for a submission when the task log has no room left.
     pub fn log_is_full(&self) -> ApiError {
+        if let Some(disk) = &self.disk {
+            return disk_full(disk);
+        }
         let keys = self
             .measured
             .and_then(|(log, _)| Some((proto::status::dominant_key_bytes(&log)?, log.budget_bytes)));
@@ -218,7 +221,7 @@ impl Engine {
                 Some(waiting) => self.admit_bytes(*room, spec, record_growth(waiting, spec, body.is_some())),
                 None => self.room_after(*room, spec, inline),
             };
-            match left {
+            match left.filter(|_| !self.is_disk_full()) {
                 Some(left) => {
                     *room = left;
                     None
@@ -313,7 +316,7 @@ impl Engine {
     /// Like [`admit`](Self::admit), but ignores the quota.
     pub fn admit_beyond_quota(&self, room: &mut u64, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;
-        *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(log_full)?;
+        *room = self.room_after(*room, spec, spec.payload.len()).ok_or_else(|| self.log_is_full())?;
         Ok(())
     }
 }

@@ -6,13 +6,14 @@
 //!
 //! | growth | limit |
 //! |---|---|
-//! | new tasks | rejected beyond the allowance |
+//! | new tasks | rejected beyond the allowance, and all submissions while a keeper's disk is nearly full |
 //! | log records of failed attempts | not stored from half of the budget on |
 //! | attempt history and errors | trimmed from three quarters of the budget on |
 //! | first attempts, and results that unfinished work needs | [delayed](super::backpressure) beyond the allowance |
 //! | checkpoints | do not grow beyond the allowance once half of the reserve is used |
 //! | finished tasks, final states, the archive's backlog, notices | limits of their own, which reduce no allowance |
 
+use coord::log::KeeperDisk;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::status::{LogLimit, LogStatus, dominant_key_bytes};
 use proto::task::TaskSpec;
@@ -81,8 +82,22 @@ impl Space {
 }
 
 impl Engine {
+    /// Records whether a keeper's disk limits the log. Call this before [`measure`](Self::measure).
+    pub fn set_limiting_disk(&mut self, disk: Option<KeeperDisk>) {
+        self.disk = disk;
+    }
+
+    /// Returns true if all submissions are rejected because the keeper's disk is nearly full.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.is_full)
+    }
+
     /// Adapts retention and trimming to the current size of the log. Purges that this size does not reflect yet cause further ones.
-    pub fn measure(&mut self, log: LogStatus, reserve_bytes: u64) {
+    pub fn measure(&mut self, mut log: LogStatus, reserve_bytes: u64) {
+        // The space that the keeper has reserved is a quota for accepted work, even if its volume is full.
+        if self.disk.is_some() && log.limit == Some(LogLimit::QuotaNodes) {
+            log.limit = Some(LogLimit::Quota);
+        }
         self.measured = Some((self.db.log_status(log), self.db.fit(self.settings.retention, &log)));
         self.db.fit_aliases(&log);
         self.reserve_bytes = reserve_bytes;

@@ -114,7 +114,8 @@ async fn fill(address: &str) -> Infallible {
 }
 
 fn largest_file(dir: &Path) -> u64 {
-    let sizes = std::fs::read_dir(dir).unwrap().flatten().map(|entry| {
+    let entries = std::fs::read_dir(dir).unwrap().flatten();
+    let sizes = entries.filter(|entry| entry.file_name() != "reserve").map(|entry| {
         let path = entry.path();
         if path.is_dir() { largest_file(&path) } else { entry.metadata().unwrap().len() }
     });
@@ -228,7 +229,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     })
     .await;
 
-    // Its disk is full: that is the end of it, but not of the node.
+    // A write fails: that is the end of it, but not of the node.
     until("a leader serves again", SOON, async || {
         (node.status().await?["health"] == "healthy").then_some(())
     })

@@ -297,7 +297,9 @@ impl<'a> Run<'a> {
         std::fs::create_dir(&self.scratch)?;
         for entry in std::fs::read_dir(&self.data)? {
             let entry = entry?;
-            std::fs::copy(entry.path(), self.scratch.join(entry.file_name()))?;
+            if entry.file_name() != keeper::store::RESERVE {
+                std::fs::copy(entry.path(), self.scratch.join(entry.file_name()))?;
+            }
         }
         let (store, state) = Store::open(&self.scratch, keeper::store::Options::default())?;
         ensure!(

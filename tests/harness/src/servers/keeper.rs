@@ -159,7 +159,9 @@ impl Keeper {
 fn copy_files(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).expect("the directory can be listed") {
         let entry = entry.expect("the directory can be listed");
-        std::fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");
+        if entry.file_name() != keeper::store::RESERVE {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");
+        }
     }
 }
 

@@ -39,7 +39,7 @@ impl Fixture {
     fn change(&mut self) {
         let id = self.state.last_zxid() + 1;
         let txn = self.state.create_session(id, 1_000, [0; 16], 0).txn;
-        self.log.jobs().write(vec![txn], Some(self.state.image()));
+        self.log.jobs().write(vec![txn], self.state.image_bytes(), Some(self.state.image()));
         let report = self.reports.blocking_recv();
         assert!(matches!(report, Some(Report::Synced { groups: 1, .. })), "{report:?}");
     }
@@ -47,7 +47,7 @@ impl Fixture {
     fn snapshots(&self) -> usize {
         let entries = std::fs::read_dir(self.dir.path()).expect("it is there");
         let names = entries.map(|entry| entry.expect("a name").file_name());
-        names.filter(|name| name.as_encoded_bytes().starts_with(b"snapshot.")).count()
+        names.filter(|name| name.as_encoded_bytes().starts_with(b"snapshot.0")).count()
     }
 
     /// Closes the log in order.
@@ -93,7 +93,8 @@ fn the_end_does_not_wait_for_a_running_snapshot() {
     }));
     fixture.change();
     fixture.close();
-    assert_eq!(fixture.snapshots(), 0, "it was cut short, and took its half-made file along");
+    assert_eq!(fixture.snapshots(), 0, "it was cut short");
+    assert!(!fixture.dir.path().join("snapshot.tmp").exists());
     let (store, state) = open(fixture.dir.path());
     assert_eq!(state.fingerprint(), fixture.state.fingerprint());
     assert_eq!(store.recovery().snapshot_zxid, None);

@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 
 use super::super::disk::{Disk, DiskFile};
+use super::super::space::Volume;
 
 const SECTOR: usize = 512;
 
@@ -68,6 +69,27 @@ struct Inner {
     fails_at: Option<(usize, usize)>,
     /// What fails for now, while all else works, and how.
     refuses: Option<Refusal>,
+    /// Size of the volume; `None` if it is unlimited.
+    total_bytes: Option<u64>,
+    /// Space that other writers occupy.
+    foreign_bytes: u64,
+}
+
+impl Inner {
+    fn volume(&self) -> Option<Volume> {
+        let total_bytes = self.total_bytes?;
+        let own: usize = self.now.names.values().map(|inode| self.now.files[*inode].len()).sum();
+        Some(Volume { total_bytes, free_bytes: total_bytes - self.foreign_bytes - own as u64 })
+    }
+
+    fn has_space_for(&self, op: &Op) -> bool {
+        let (inode, end) = match op {
+            Op::Write { inode, offset, bytes } => (*inode, offset + bytes.len()),
+            Op::SetLen { inode, len } => (*inode, *len),
+            _ => return true,
+        };
+        self.volume().is_none_or(|it| end.saturating_sub(self.now.files[inode].len()) as u64 <= it.free_bytes)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -99,6 +121,27 @@ impl FakeDisk {
     /// From now on these operations fail, and only they; `None` makes the disk good again.
     pub(super) fn refuse(&self, what: Option<Refusal>) {
         self.inner().refuses = what;
+    }
+
+    /// Sets the size of the volume.
+    pub(super) fn sized(self, bytes: u64) -> Self {
+        self.inner().total_bytes = Some(bytes);
+        self
+    }
+
+    /// Lets another writer take all free space.
+    pub(super) fn fill(&self) {
+        let mut inner = self.inner();
+        inner.foreign_bytes += inner.volume().unwrap().free_bytes;
+    }
+
+    /// Deletes the files of other writers.
+    pub(super) fn free(&self) {
+        self.inner().foreign_bytes = 0;
+    }
+
+    pub(super) fn op_count(&self) -> usize {
+        self.inner().ops.len()
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -138,6 +181,9 @@ impl FakeDisk {
                 inner.ops.push(part);
             }
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no room on the fake disk"));
+        }
+        if !inner.has_space_for(&op) {
+            return Err(io::ErrorKind::StorageFull.into());
         }
         apply(&mut inner.now, &op);
         inner.ops.push(op);
@@ -279,6 +325,14 @@ impl Disk for FakeDisk {
         Ok(Box::new(FakeFile { disk: self.clone(), inode }))
     }
 
+    fn len(&self, name: &str) -> io::Result<u64> {
+        self.open(name)?.len()
+    }
+
+    fn volume(&self) -> Option<Volume> {
+        self.inner().volume()
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let inode = *self.inner().now.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         self.run(Op::Rename { from: from.to_owned(), to: to.to_owned(), inode })
@@ -325,6 +379,10 @@ impl DiskFile for FakeFile {
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {
         self.disk.run(Op::SetLen { inode: self.inode, len: usize::try_from(len).unwrap() })
+    }
+
+    fn allocate(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
+        self.set_len(range.end)
     }
 
     fn sync(&mut self) -> io::Result<()> {

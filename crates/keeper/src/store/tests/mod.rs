@@ -1,6 +1,7 @@
 //! Every crash there is, on a fake disk; every bit flipped; every operation failing.
 
 mod fake;
+mod space;
 mod story;
 
 use std::io::ErrorKind;
@@ -280,7 +281,8 @@ fn a_snapshot_that_is_given_up_leaves_no_file() {
 fn a_snapshot_is_synced_as_it_grows() {
     let disk = FakeDisk::default();
     let body = vec![1; 20 << 20];
-    let bytes = snapshot::write(&disk, 1, |out| out.write_all(&body)).unwrap();
+    let bytes =
+        snapshot::write(&disk, snapshot::prepare(&disk, 0).unwrap(), 1, |out| out.write_all(&body)).unwrap();
     assert!(bytes > body.len() as u64);
     let (mut unsynced, mut most) = (0, 0);
     for op in disk.ops() {
