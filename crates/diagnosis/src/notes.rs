@@ -23,6 +23,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
         None => words,
     };
     let mut notes: Vec<_> = settings.into_iter().chain(crate::archive::notes(input)).map(note).collect();
+    notes.extend(crate::stalls::starvation(input).map(note));
     notes.extend(crate::stalled_work::note(input));
     notes.extend(crate::notifications::select(input, false).map(note));
     notes.extend(upgrade(input));

@@ -17,7 +17,7 @@ const HANDOVER: &str = "the leader will transfer leadership if another node is h
 /// The name under which a node that is starved of CPU time lists itself among its stalled components.
 pub const STARVED_COMPONENT: &str = "process";
 
-/// Returns a finding if any node is starved of CPU time. It applies with and without a leader.
+/// Returns a note if any node is starved of CPU time. That alone does not degrade the cluster, but it explains lost leases.
 pub(crate) fn starvation(input: &StatusInput) -> Option<Finding> {
     let starved = || {
         let nodes = input.stalls.components.iter();
@@ -38,7 +38,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     let stalls = &input.stalls;
     let lasting = |ms| span(Duration::from_millis(ms));
     let path = format!("the network between {leader} and ZooKeeper (MTU, packet loss, bandwidth)");
-    let mut found = Vec::from_iter(starvation(input));
+    let mut found = Vec::new();
     found.extend(stalls.commit_ms.map(|ms| {
         Finding::new(
             format!(

@@ -74,9 +74,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
             Some(since) if input.leader.is_none() => format!(" for {}", span(since)),
             _ => String::new(),
         };
-        let starved =
-            crate::stalls::starvation(input).map(|it| format!("; {}", it.words)).unwrap_or_default();
-        let summary = format!("NO LEADER{known_here}{span}: {words}{starved}");
+        let summary = format!("NO LEADER{known_here}{span}: {words}");
         return Diagnosis { health: Health::NoLeader, summary, remedy, notes: notes(input, settings) };
     };
     let count = input.members.len();

@@ -77,17 +77,17 @@ fn starve(number: usize, duration: Duration) {
         drop(limit);
         let released = Instant::now();
 
-        let mut was_reported = false;
+        let report = cli(&cluster, &["cluster", "status"]).stdout;
         let healthy = cluster.client().wait("a healthy cluster", RECOVERY_MAX, &interrupt, |status| {
             cluster.nodes.iter_mut().try_for_each(|node| node.check_alive())?;
-            was_reported |= status.is_some_and(|status| status.summary.contains(STARVED));
             Ok(status.is_some_and(|status| status.health == "healthy" && status.members.len() == NODES.len())
                 && tables.holders().len() == 1)
         });
         let leader = healthy.unwrap().leader.unwrap();
         eprintln!("healthy {:?} after the release", released.elapsed());
         assert!(leader.epoch > epoch, "the leader kept its lease, so the starvation was too mild");
-        assert!(was_reported, "no status named the starvation");
+        assert!(released.elapsed() <= RECOVERY_MAX, "the cluster recovered too late");
+        assert!(report.contains(STARVED), "{report}");
         loop {
             let (since, opened) = (released.elapsed(), tables.new_connections());
             eprintln!(
@@ -140,10 +140,14 @@ fn start(number: usize) -> Cluster {
     cluster
 }
 
-fn run(cluster: &Cluster, args: &[&str]) {
+fn cli(cluster: &Cluster, args: &[&str]) -> process::Output {
     let mut command = Host::Child.command(&cluster.program);
     command.env("TASKD_ADDR", &cluster.nodes[0].address).args(args);
-    let output = process::output(&mut command, SETUP_TIMEOUT).unwrap();
+    process::output(&mut command, SETUP_TIMEOUT).unwrap()
+}
+
+fn run(cluster: &Cluster, args: &[&str]) {
+    let output = cli(cluster, args);
     assert!(output.status.success(), "{args:?}: {}", output.stderr);
 }
 
