@@ -22,12 +22,16 @@ use crate::exit::Exit;
 /// Number of runtime threads. Few, because most of the work is waiting.
 const WORKERS: usize = 2;
 
+/// Number of tasks that a busy thread runs before it checks sockets and timers, which carry the leases and heartbeats.
+const EVENT_INTERVAL: u32 = 15;
+
 /// Longest wait for blocking calls that still run on the runtime's threads after the node has stopped.
 const LEFTOVERS_WITHIN: Duration = Duration::from_millis(100);
 
 pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
+        .event_interval(EVENT_INTERVAL)
         .thread_name("taskd")
         .enable_all()
         .build()

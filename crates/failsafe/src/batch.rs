@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, WeakShared};
@@ -9,6 +10,10 @@ use lifecycle::Mutex;
 use promises::Promises;
 use proto::AttemptId;
 use proto::failsafe::Subject;
+use tokio::time::{Instant, sleep_until};
+
+/// The shortest time between the starts of two rounds. Rounds may overlap, so a slow one does not delay the next.
+const SPACING: Duration = Duration::from_millis(100);
 
 /// The number of subjects and attempts from which a batch accepts no further request. It keeps a message below about 100 KB.
 const ITEMS_MAX: usize = 2_048;
@@ -28,11 +33,12 @@ struct Batch {
     promises: WeakShared<BoxFuture<'static, Arc<Promises>>>,
 }
 
-/// Sends one request at a time, and merges those that arrive in the meantime.
+/// Spaces requests, and merges those that arrive in between.
 #[derive(Default)]
 pub(crate) struct Batches {
     latest: Mutex<Option<Batch>>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    /// The earliest start of the next round.
+    next_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 impl fmt::Debug for Batches {
@@ -66,9 +72,14 @@ impl Batches {
             });
             joined.unwrap_or_else(|| {
                 let request = Arc::new(Mutex::new(Some(request)));
-                let (open, turn) = (Arc::clone(&request), Arc::clone(&self.turn));
+                let (open, next_at) = (Arc::clone(&request), Arc::clone(&self.next_at));
                 let round = async move {
-                    let _turn = turn.lock().await;
+                    let mut next_at = next_at.lock().await;
+                    if let Some(at) = next_at.filter(|at| *at > Instant::now()) {
+                        sleep_until(at).await;
+                    }
+                    *next_at = Some(Instant::now() + SPACING);
+                    drop(next_at);
                     let request = open.lock().take().unwrap_or_default();
                     Arc::new(send(request).await)
                 };
@@ -86,14 +97,16 @@ mod tests {
     use clock::Instant;
     use futures::future::join_all;
     use proto::TaskId;
+    use tokio::sync::Barrier;
 
     use super::*;
 
     #[tokio::test]
-    async fn requests_during_a_round_share_the_next_one_and_receive_their_own_promises() {
+    async fn later_requests_share_a_round_that_does_not_wait_for_the_previous_one() {
         let (batches, rounds) = (Batches::default(), Arc::new(Mutex::new(Vec::new())));
+        let both_sent = Arc::new(Barrier::new(2));
         let ask = |worker: u32| {
-            let rounds = Arc::clone(&rounds);
+            let (rounds, both_sent) = (Arc::clone(&rounds), Arc::clone(&both_sent));
             let request = Request {
                 subjects: vec![Subject::Attempts(format!("w{worker}").parse().unwrap())],
                 attempts: vec![AttemptId { task: TaskId::from_u128(1), number: worker }],
@@ -102,10 +115,10 @@ mod tests {
                 rounds.lock().push(request.subjects.len());
                 let promises = request.attempts.iter().map(|it| Ok(Instant::from_nanos(it.number.into())));
                 let promises = promises.collect();
-                tokio::task::yield_now().map(|()| promises).boxed()
+                async move { both_sent.wait().map(|_| promises).await }.boxed()
             })
         };
-        let promises = join_all((0..30).map(ask)).await;
+        let promises = tokio::time::timeout(SPACING * 100, join_all((0..30).map(ask))).await.unwrap();
         assert_eq!(*rounds.lock(), [1, 29]);
         assert_eq!(promises, (0..30).map(|worker| vec![Ok(Instant::from_nanos(worker))]).collect::<Vec<_>>());
     }

@@ -115,12 +115,14 @@ pub(crate) struct Checks {
     starts: TokenBucket,
     jitter: Jitter,
     disconnected_since: Option<Instant>,
+    /// The last node that has responded as the leader.
+    leader: Option<NodeId>,
 }
 
 impl Checks {
     pub(crate) fn new(jitter: Jitter) -> Self {
         let starts = TokenBucket::new(BURST, SPACING);
-        Self { targets: BTreeMap::new(), starts, jitter, disconnected_since: None }
+        Self { targets: BTreeMap::new(), starts, jitter, disconnected_since: None, leader: None }
     }
 
     /// Adopts the other nodes of the copy, and their entries in ZooKeeper.
@@ -184,6 +186,9 @@ impl Checks {
             target.backoff.reset();
             INTERVAL.max(INTERVAL_PER_NODE * nodes)
         };
+        if outcome.is_serving() {
+            self.leader = Some(check.node.clone());
+        }
         target.due.get_or_insert(now + self.jitter.shorten(delay));
         (target.pending, target.latest) = (None, Some((check.sent, outcome)));
     }
@@ -206,11 +211,17 @@ impl Checks {
         (!is_confirmed).then(|| "the other nodes have not confirmed the roster yet".to_owned())
     }
 
-    /// Returns true if most of the nodes that were checked since this node lost ZooKeeper respond, and no node is known to lead.
+    /// Returns true if most of the nodes that were checked since this node lost ZooKeeper respond, and no node is known to lead. A
+    /// sample of a large roster suffices if it includes the last leader.
     pub(crate) fn is_outage(&self, now: Instant) -> bool {
         let Some(since) = self.disconnected_since else { return false };
         let (mut checked, mut responding) = (0_usize, 0_usize);
-        for (sent, outcome) in self.targets.iter().filter_map(|(node, target)| target.outcome(node, now)) {
+        let mut needed = self.targets.len();
+        for (node, target) in &self.targets {
+            let Some((sent, outcome)) = target.outcome(node, now) else { continue };
+            if sent >= since && self.leader.as_ref() == Some(node) {
+                needed = needed.min(BURST as usize);
+            }
             if outcome.is_serving() {
                 return false;
             }
@@ -218,7 +229,7 @@ impl Checks {
             responding += usize::from(sent >= since && matches!(outcome, Outcome::Responded { .. }));
         }
         // This node counts toward the majority.
-        checked >= self.targets.len().min(BURST as usize) && 2 * (responding + 1) > checked + 1
+        checked >= needed && 2 * (responding + 1) > checked + 1
     }
 }
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clock::{Instant, Jitter, LogLimiter};
 use coord::NodeFollower;
+use futures::StreamExt;
 use futures::future::join3;
+use futures::stream::{self, BoxStream};
 use promises::{Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Standing};
 use proto::failsafe::Peer;
 use proto::{NodeId, level};
@@ -107,8 +109,7 @@ impl Driver {
 
     /// Follows the roster for as long as the session lasts. Never returns.
     async fn follow_session(&mut self, mut session: Option<Session>) {
-        let path = self.handle.options().layout.roster();
-        let mut follower = session.as_ref().map(|session| session.link.follow_node(path));
+        let mut versions = self.versions(session.as_ref());
         let mut found = None;
         self.sponsored.clear();
         self.absent.clear();
@@ -124,12 +125,8 @@ impl Driver {
             self.tick();
             self.store().await;
             // A write that is based on the version from before its delay would probably conflict again.
-            if self.pacing.expire(self.now())
-                && let Some(session) = session.as_ref().filter(|session| session.is_connected())
-                && let Ok(current) = Found::read(&session.link, &self.handle.options().layout).await
-            {
-                self.pacing.read(current.roster.nodes.len(), self.now());
-                found = Some(current);
+            if self.pacing.expire(self.now()) {
+                (versions, found) = (self.versions(session.as_ref()), None);
             }
             if let (Some(session), Some(found)) = (&session, &found)
                 && session.is_connected()
@@ -142,16 +139,28 @@ impl Driver {
             }
             let pause = self.pacing.write_in(self.now()).map_or(TICK, |remaining| remaining.min(TICK));
             tokio::select! {
-                next = next(follower.as_mut(), self.pacing.read_in(self.now())) => {
+                next = next(&mut versions, self.pacing.read_in(self.now())) => {
                     found = next;
                     match &found {
                         Some(found) => self.pacing.read(found.roster.nodes.len(), self.now()),
-                        None => (session, follower) = (None, None),
+                        None => (session, versions) = (None, self.versions(None)),
                     }
                 }
                 () = sleep(pause) => {}
             }
         }
+    }
+
+    /// Returns the current version of the roster and each later one, until the session ends. Without a session, the stream waits
+    /// forever. Unlike a future that the loop drops at each tick, it keeps a slow read in progress.
+    fn versions(&self, session: Option<&Session>) -> BoxStream<'static, Found> {
+        let Some(session) = session else { return stream::pending().boxed() };
+        let follower = session.link.follow_node(self.handle.options().layout.roster());
+        let next = |mut follower: NodeFollower| async move {
+            let found = Found::decode(follower.next().await.ok()?.as_ref());
+            Some((found, follower))
+        };
+        stream::unfold(follower, next).boxed()
     }
 
     fn tick(&mut self) {
@@ -389,16 +398,12 @@ fn rejoined<'a>(previous: &Roster, roster: &'a Roster) -> impl Iterator<Item = &
     roster.nodes.iter().filter(is_new).map(|entry| &entry.node)
 }
 
-/// Waits for `pause`, and then for the next version of the roster. Returns `None` when the session ends, and waits forever without a
-/// session.
-async fn next(follower: Option<&mut NodeFollower>, pause: Duration) -> Option<Found> {
+/// Waits for `pause`, and then for the next version of the roster.
+async fn next(versions: &mut BoxStream<'static, Found>, pause: Duration) -> Option<Found> {
     if !pause.is_zero() {
         sleep(pause).await;
     }
-    match follower {
-        Some(follower) => follower.next().await.ok().map(|node| Found::decode(node.as_ref())),
-        None => std::future::pending().await,
-    }
+    versions.next().await
 }
 
 #[cfg(test)]

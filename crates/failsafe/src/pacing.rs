@@ -81,9 +81,13 @@ impl Pacing {
         self.write_at = Some(now + delay);
     }
 
-    /// Ends the wait after a failed write if its time has passed. Returns true if it has just ended.
+    /// Ends the wait after a failed write if its time has passed. Returns true if it has just ended, and then permits a read.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
-        self.write_at.take_if(|at| *at <= now).is_some()
+        let has_ended = self.write_at.take_if(|at| *at <= now).is_some();
+        if has_ended {
+            self.read_at = now;
+        }
+        has_ended
     }
 
     /// Returns the time until a failed write may be repeated, or `None` if a write is permitted.

@@ -28,7 +28,7 @@ use crate::supervisor::watchdog::{HangPolicy, Limits, Watchdog, Wedge};
 use crate::telemetry;
 use crate::vips;
 use crate::wiring::Resources;
-use client::net::{Identity, SharedNetwork, Tcp};
+use client::net::{Identity, SharedNetwork, Tcp, UrgentTcp};
 
 /// Upper bound on waiting for the data directory's lock. The child process of a killed daemon can keep the lock for a moment.
 const LOCK_WITHIN: Duration = Duration::from_millis(500);
@@ -55,6 +55,7 @@ pub struct Builder {
     vip_guard: Option<vip::GuardProgram>,
     clock: SharedClock,
     network: SharedNetwork,
+    promise_network: SharedNetwork,
     on_hang: Arc<dyn HangPolicy>,
     log_lines_dropped: Counter,
     failpoints: Failpoints,
@@ -81,6 +82,7 @@ impl Node {
             vip_guard: None,
             clock: BootClock::shared(),
             network: Tcp::shared(),
+            promise_network: Arc::new(UrgentTcp),
             on_hang: Arc::new(LogOnly),
             log_lines_dropped: Counter::default(),
             failpoints: Failpoints::none(),
@@ -159,6 +161,7 @@ impl Builder {
     #[doc(hidden)]
     #[must_use]
     pub fn network(mut self, network: SharedNetwork) -> Self {
+        self.promise_network = Arc::clone(&network);
         self.network = network;
         self
     }
@@ -195,7 +198,7 @@ impl Builder {
 
     async fn start_here(self) -> Result<NodeHandle, StartError> {
         let Self { mut config, services, shim, vip_guard, clock, network, on_hang, .. } = self;
-        let Self { log_lines_dropped, failpoints, .. } = self;
+        let Self { promise_network, log_lines_dropped, failpoints, .. } = self;
         config.check().map_err(StartError::Config)?;
         if let Some(other) =
             config.node.labels.get(NODE_LABEL).filter(|other| *other != config.node.id.as_str())
@@ -296,6 +299,7 @@ impl Builder {
             archive,
             clock,
             network,
+            promise_network,
             net_identity,
             listeners,
             runtime,

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use proto::api::Via;
 use proto::status::Health;
 
 use crate::node_state::StateWatch;
 use crate::status::Reporter;
 
-/// Interval between two reports of a healthy cluster. Each report asks all members, so that 60 nodes cause one call a second on
-/// each of them.
+/// Interval between two reports of a healthy cluster.
 const HEALTHY_EVERY: Duration = Duration::from_secs(60);
 
 /// Interval between two reports of a cluster that is not healthy. The sentence then says for how long.
@@ -46,7 +44,7 @@ impl Summaries {
                 // Whether it has changed or the time is over: the sentence may be another one.
                 let _ = tokio::time::timeout(every - PAUSE, self.node_state.changed()).await;
             }
-            let status = self.reporter.report(Via::Client).await;
+            let status = self.reporter.periodic_report().await;
             let is_new = self.last.as_ref().is_none_or(|(last, _)| *last != status.summary);
             self.last = Some((status.summary.clone(), status.health));
             if is_new {

@@ -4,6 +4,7 @@
 //! - [`commands`] compares taskd with command runners, [`peers`] with task queues for Node.js, and [`workers`] with those for
 //!   Python and with a workflow engine.
 //! - [`vip_machines`] compares taskd with keepalived on three machines that also run ZooKeeper.
+//! - [`nodes`] measures large clusters in network namespaces.
 //! - [`install`] installs Debian packages, and [`owned`] and [`companion`] manage child processes.
 //! - [`cpu`] measures CPU time, and [`table`] formats figures and goals.
 
@@ -23,6 +24,7 @@ mod commands;
 mod companion;
 mod cpu;
 mod install;
+mod nodes;
 mod owned;
 mod peers;
 mod table;
@@ -105,6 +107,8 @@ enum What {
               value_parser = clap::value_parser!(u16).range(2..=500))]
         sizes: Vec<u16>,
     },
+    /// The cost of a node when many start together, idle and survive an outage of ZooKeeper (requires root)
+    Nodes(nodes::Options),
     /// The time and the CPU time per task with payloads of 100 to 64,000 bytes
     Payloads(payloads::Options),
     /// The TypeScript worker and in-daemon tasks compared with BullMQ and graphile-worker, which it installs
@@ -158,6 +162,7 @@ fn run(what: &What) -> Result<()> {
         What::Recovery { cluster, tasks, rounds } => recovery::run(workspace, cluster, *tasks, *rounds),
         What::Capacity(options) => capacity::run(workspace, options),
         What::Scale { sizes } => scale::run(workspace, sizes),
+        What::Nodes(options) => nodes::run(workspace, options),
         What::Payloads(options) => payloads::run(workspace, options),
         What::Peers(options) => peers::run(workspace, options),
         What::Workers(forwarded) => workers::run(workspace, &forwarded.args),
@@ -187,6 +192,7 @@ mod tests {
             "bench failover --rounds 1",
             "bench recovery --tasks 1000",
             "bench capacity --tasks 1000 --rounds 1 --taskd taskd --baseline taskd-0.3.0",
+            "bench nodes --sizes 10,30,60,100",
             "bench scale --sizes 3,5",
             "bench commands --rounds 2 --only true,bulk --peers xargs --taskd taskd",
             "bench growth --rounds 2",

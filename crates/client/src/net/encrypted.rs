@@ -13,8 +13,9 @@ use tokio::time::Instant;
 
 use super::{Acceptor, Duplex, Network, SharedNetwork};
 
-/// Time for the encryption of a connection that may do without it. Whoever does not speak TLS mostly says so at once.
-const FALL_BACK_AFTER: Duration = Duration::from_millis(500);
+/// Time for the encryption of a connection that may do without it. A node without TLS closes the connection immediately, so this
+/// must leave time for a slow one.
+const FALL_BACK_AFTER: Duration = Duration::from_secs(3);
 
 /// Upper bound on the addresses of which is remembered why they were not encrypted.
 const PLAIN_MAX: usize = 1_024;

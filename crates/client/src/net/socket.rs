@@ -39,6 +39,8 @@ const PATIENT: Timeouts = Timeouts { unacknowledged: None, ..OUTGOING };
 /// Three retransmissions. Later ones are so far apart that a new connection finds a repaired path sooner.
 const URGENT: Timeouts = Timeouts { unacknowledged: Some(Duration::from_millis(1_500)), ..INCOMING };
 
+/// Interval between the attempts to connect while no machine responds. It exceeds the kernel's first retransmission timeout.
+const SYN_INTERVAL: Duration = Duration::from_millis(1_200);
 /// Interval of the kernel's checks whether the peer is still alive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of unanswered checks after which the connection fails.
@@ -122,7 +124,25 @@ impl Network for Tcp {
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
         let address = address.to_owned();
-        Box::pin(async move { tuned(TcpStream::connect(address).await?, OUTGOING) })
+        Box::pin(async move { tuned(connect_persistently(&address).await?, OUTGOING) })
+    }
+}
+
+/// Connects to `address`. The kernel repeats a lost SYN at growing intervals, so further attempts run alongside the first one, and
+/// find a repaired path sooner. They cost a peer nothing, because its kernel responds even while its process is slow.
+async fn connect_persistently(address: &str) -> io::Result<TcpStream> {
+    let further = async {
+        tokio::time::sleep(SYN_INTERVAL).await;
+        loop {
+            if let Ok(connected) = tokio::time::timeout(SYN_INTERVAL, TcpStream::connect(address)).await {
+                return connected;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        connected = TcpStream::connect(address) => connected,
+        connected = further => connected,
     }
 }
 

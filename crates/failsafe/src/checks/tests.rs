@@ -121,3 +121,14 @@ fn an_outage_requires_a_responding_majority_without_a_leader() {
         assert_eq!(bench.checks.is_outage(bench.now), is_outage, "{responding} of {others}, leader: {leads}");
     }
 }
+
+#[test]
+fn a_node_that_knows_no_leader_checks_the_whole_roster_before_it_reports_an_outage() {
+    let mut bench = Bench::new(99);
+    bench.checks.set_disconnected(true, bench.now);
+    let outages = [5, 11].map(|seconds| {
+        bench.run(seconds, ready);
+        bench.checks.is_outage(bench.now)
+    });
+    assert_eq!(outages, [false, true]);
+}

@@ -7,6 +7,7 @@ mod collect;
 mod health;
 mod machine;
 mod members;
+mod requests;
 mod unit;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::Audit;
-use client::net::{ConnectError, Peers, SharedNetwork};
+use client::net::{Peers, SharedNetwork};
 use clock::{Instant, SharedClock};
 use coord::LinkState;
 use diagnosis::input::{Link, StatusInput, TargetProblem};
@@ -28,15 +29,13 @@ use tokio::sync::watch;
 
 pub(crate) use self::machine::Machine;
 pub(crate) use self::members::leader;
+pub(crate) use self::requests::Requests;
 use crate::config::Config;
 use crate::coordination;
 use crate::encryption::Encryption;
 use crate::guard::Gate;
 use crate::node_state::{NodeState, StateWatch};
 use crate::{progress, promising};
-
-/// Timeout of asking one member for its state.
-const MEMBER_WITHIN: Duration = Duration::from_millis(700);
 
 /// Number of members that are asked at the same time.
 const MEMBERS_AT_ONCE: usize = 16;
@@ -45,9 +44,21 @@ const MEMBERS_AT_ONCE: usize = 16;
 /// members as this node knows them.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Timeout of counting tasks when another member asks for this node's status. Shorter than [`MEMBER_WITHIN`], so that the answer
+/// Timeout of counting tasks when another member asks for this node's status. Shorter than that member's timeout, so that the answer
 /// arrives even if the dispatcher is busy or hangs.
 const FIGURES_WITHIN: Duration = Duration::from_millis(400);
+
+/// Number of members up to which every node's periodic report asks all others.
+const SMALL_CLUSTER: usize = 7;
+
+/// The other nodes that are asked for a status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// None, because a member has requested the status.
+    Local,
+    Leader,
+    Members,
+}
 
 /// Settings of this node that `taskd cluster status` needs. They do not change while the node runs.
 #[derive(Clone, Debug)]
@@ -88,6 +99,7 @@ pub(crate) struct Reporter {
     pub(crate) clock: SharedClock,
     pub(crate) network: SharedNetwork,
     pub(crate) peers: Peers,
+    pub(crate) requests: Requests,
     pub(crate) node_state: StateWatch,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
@@ -107,6 +119,17 @@ pub(crate) struct Reporter {
 impl Reporter {
     /// Returns the cluster's status as this node sees it. Asks the other members too, unless the request came from a member.
     pub(crate) async fn report(&self, via: Via) -> ClusterStatus {
+        self.compile(if via == Via::Peer { Scope::Local } else { Scope::Members }).await
+    }
+
+    /// Returns the status for a purpose that every node has at intervals. In a large cluster, only the leader asks all members.
+    pub(crate) async fn periodic_report(&self) -> ClusterStatus {
+        let is_large = self.node_state.view().is_some_and(|view| view.members.len() > SMALL_CLUSTER);
+        let is_follower = self.node_state.dispatcher().is_none();
+        self.compile(if is_large && is_follower { Scope::Leader } else { Scope::Members }).await
+    }
+
+    async fn compile(&self, scope: Scope) -> ClusterStatus {
         let published = self.node_state.snapshot();
         let now = self.clock.now();
         let mut input = self.input(&published, now);
@@ -125,7 +148,7 @@ impl Reporter {
             me.machine = self.machine.status().await;
         }
         status.access = Some(access);
-        let within = if via == Via::Peer { FIGURES_WITHIN } else { MEMBERS_WITHIN };
+        let within = if scope == Scope::Local { FIGURES_WITHIN } else { MEMBERS_WITHIN };
         if let Some(sample) = self.progress.sample(&published, within).await {
             input.log = Some(sample.log);
             status.tasks = sample.tasks.into_iter().collect();
@@ -136,16 +159,22 @@ impl Reporter {
             members::merge_operator_settings(&mut input, sample.operations);
         }
         input.stalls = self.progress.stalls(&published, self.stalls.borrow().clone());
-        if via == Via::Client {
-            if let Some(quorum) = &published.quorum {
+        if scope != Scope::Local {
+            if let Some(quorum) = published.quorum.as_ref().filter(|_| scope == Scope::Members) {
                 quorum.refresh();
             }
             let ((), servers) =
-                tokio::join!(self.ask_members(&mut input, &mut status), self.ask_servers(&published));
+                tokio::join!(self.ask_members(scope, &mut input, &mut status), self.ask_servers(&published));
             input.service.servers = servers;
         }
         let mut status = diagnosis::complete(status, input);
         self.name_servers(&mut status);
+        if scope == Scope::Local
+            && status.leader.as_ref().is_none_or(|leader| leader.node != status.answered_by)
+        {
+            // Only the leader's list is used. With every list, one status would cost the square of the cluster's size.
+            status.members.retain(|member| member.address == self.address);
+        }
         status
     }
 
@@ -167,16 +196,19 @@ impl Reporter {
 
     /// Asks the leader for its state, then all other members. The leader comes first because its list of members is the most
     /// recent.
-    async fn ask_members(&self, input: &mut StatusInput, status: &mut ClusterStatus) {
+    async fn ask_members(&self, scope: Scope, input: &mut StatusInput, status: &mut ClusterStatus) {
         // Compared by address, because another member may have the same id by mistake.
         let leader = input.leader.as_ref().filter(|leader| leader.address != self.address);
         let leader = leader.map(|leader| leader.address.clone());
         if let Some(address) = &leader {
-            let answer = self.ask(address).await;
+            let answer = requests::send(&self.peers, address).await;
             if let Ok(theirs) = &answer {
                 diagnosis::adopt_members(input, &self.address, theirs);
             }
             diagnosis::merge_response(input, status, address, answer);
+        }
+        if scope == Scope::Leader {
+            return;
         }
         let mut others: Vec<_> = input
             .members
@@ -188,7 +220,7 @@ impl Reporter {
         others.dedup();
         let answers: Vec<_> = stream::iter(others)
             .map(|address| async move {
-                let answer = self.ask(&address).await;
+                let answer = self.requests.join(&self.peers, &address).await;
                 (address, answer)
             })
             .buffer_unordered(MEMBERS_AT_ONCE)
@@ -215,21 +247,6 @@ impl Reporter {
         coordination::servers(&self.network, &published.hosts).await
     }
 
-    /// Returns the status that the member at `address` reports.
-    ///
-    /// # Errors
-    /// The member does not answer in time. The text says why, if the member or its certificate does.
-    async fn ask(&self, address: &str) -> Result<ClusterStatus, Option<String>> {
-        let answer = async {
-            let client = self.peers.api(address).await.map_err(refusal)?;
-            let mut context = tarpc::context::current();
-            context.deadline = std::time::Instant::now() + MEMBER_WITHIN;
-            let answer = client.status(context, Via::Peer).await.map_err(|_| None)?;
-            answer.map_err(|error| Some(error.message))
-        };
-        tokio::time::timeout(MEMBER_WITHIN, answer).await.map_err(|_| None)?
-    }
-
     /// Explains why the cluster has no leader, as far as this node knows without asking other nodes.
     pub(crate) fn why_no_leader(&self) -> String {
         diagnosis::why_no_leader(&self.input(&self.node_state.snapshot(), self.clock.now()))
@@ -244,15 +261,6 @@ impl Reporter {
     /// Returns what this node knows without asking other nodes.
     fn input(&self, published: &NodeState, now: Instant) -> StatusInput {
         collect::input(&self.identity, published, promising::status(&self.failsafe, published), now)
-    }
-}
-
-/// Returns what a node, or the check of its certificate, says against a connection. `None` if nobody has said anything.
-fn refusal(error: ConnectError) -> Option<String> {
-    match error {
-        ConnectError::Refused { reason, .. } => Some(reason),
-        ConnectError::Unreachable { source, .. } => Some(source.get_ref()?.to_string()),
-        _ => None,
     }
 }
 

@@ -124,7 +124,8 @@ impl Driver {
     /// Records that a leader has renewed the grant for `fence`, in response to the heartbeat that was sent at `sent`.
     pub(super) fn leader_responded(&mut self, sent: Instant, fence: Duration) {
         self.failsafe.authority = fence;
-        self.failsafe.request_at = sent + silence_max(&self.options) + self.renewal().offset;
+        let request_at = sent + silence_max(&self.options) + self.renewal().offset;
+        self.failsafe.request_at = self.failsafe.request_at.max(request_at);
         if self.failsafe.outage.take().is_some() {
             tracing::info!("a leader is responding again; no longer requesting promises");
         }
@@ -162,6 +163,11 @@ impl Driver {
 
     fn denied(&mut self, attempts: &[AttemptId], denial: &Arc<str>, now: Instant) {
         let Some(outage) = &mut self.failsafe.outage else { return };
+        // A large cluster renews rarely, so the retries become more frequent as the deadline approaches.
+        if let Some(lapse_at) = self.deadlines_due_at {
+            let retry_at = now + (lapse_at.since(now) / 3).max(self.options.heartbeat);
+            self.failsafe.request_at = self.failsafe.request_at.min(retry_at);
+        }
         if outage.denials.due(now).is_some() {
             tracing::warn!("failsafe mode cannot extend running attempts: {denial}");
         }

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use coord::{ChildrenFollower, Ended, Node, NodeFollower};
 use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, BoxStream, FuturesUnordered};
 use lifecycle::StallDetector;
 use proto::NodeId;
 use proto::vip::{ConfigText, Drained, NodeReport, ServiceName};
@@ -23,6 +24,13 @@ pub const FOLLOWED_MAX: usize = 1024;
 
 /// Upper bound on the queued changes of documents. Nothing more is read while the queue is full.
 const CHANGES_MAX: usize = 64;
+
+/// The pause between two lists of the nodes, for each node beyond [`UNPACED_MAX`]. Nodes that start together are then listed together.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
+/// The number of nodes up to which every change is listed immediately.
+const UNPACED_MAX: usize = 10;
+/// The longest pause between two lists.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// New content of a document. Each document is reported once at the beginning, even if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,8 +116,8 @@ struct Loop {
 }
 
 async fn run(store: Store, to: mpsc::Sender<Change>) {
-    let mut services = store.link.follow_children(store.layout.vips());
-    let mut nodes = store.link.follow_children(store.layout.vip_nodes());
+    let mut services = listings(store.link.follow_children(store.layout.vips()), Duration::ZERO);
+    let mut nodes = listings(store.link.follow_children(store.layout.vip_nodes()), PAUSE_PER_NODE);
     let mut all = Loop { store, to: to.clone(), turns: FuturesUnordered::new(), live: BTreeMap::new() };
     for key in [Key::Config, Key::Drained] {
         all.follow(key);
@@ -120,19 +128,34 @@ async fn run(store: Store, to: mpsc::Sender<Change>) {
     }
 }
 
+/// The successive lists of a znode's children.
+type Listings = BoxStream<'static, Result<Vec<String>, Ended>>;
+
+/// Returns the lists of `follower`, with a pause for each child after each list. As a stream, it keeps a request in progress while
+/// the loop handles other changes, instead of sending it again.
+fn listings(follower: ChildrenFollower, pause_per_child: Duration) -> Listings {
+    let next = move |(mut follower, children): (ChildrenFollower, usize)| async move {
+        let paced = u32::try_from(children.saturating_sub(UNPACED_MAX)).unwrap_or(u32::MAX);
+        let pause = pause_per_child.saturating_mul(paced).min(PAUSE_MAX);
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+        let names = follower.next().await;
+        let children = names.as_ref().map_or(0, Vec::len);
+        Some((names, (follower, children)))
+    };
+    stream::unfold((follower, 0), next).boxed()
+}
+
 impl Loop {
-    async fn run(
-        &mut self,
-        services: &mut ChildrenFollower,
-        nodes: &mut ChildrenFollower,
-    ) -> Result<(), Unwanted> {
+    async fn run(&mut self, services: &mut Listings, nodes: &mut Listings) -> Result<(), Unwanted> {
         let ended = loop {
             tokio::select! {
-                names = services.next() => match names {
+                Some(names) = services.next() => match names {
                     Ok(names) => self.services(&names).await?,
                     Err(ended) => break ended,
                 },
-                names = nodes.next() => match names {
+                Some(names) = nodes.next() => match names {
                     Ok(names) => self.nodes(&names).await?,
                     Err(ended) => break ended,
                 },
