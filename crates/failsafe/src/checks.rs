@@ -35,6 +35,12 @@ const BURST: u32 = 8;
 /// The interval between further checks. It spreads the handshakes when many nodes start together.
 const SPACING: Duration = Duration::from_millis(160);
 
+/// The duration from which a check indicates overload. This matters only if the roster exceeds a [`BURST`].
+const SLOW: Duration = Duration::from_millis(250);
+
+/// The number of further starts that a slow check uses up. If all checks are slow, their rate falls below the idle rate.
+const SLOW_PENALTY: u32 = 7;
+
 /// Returns the denial that results from a failed request to `node`.
 pub(crate) fn not_responding(node: &NodeId, error: &str) -> Denial {
     Denial { reason: format!("{node} is not responding ({error})"), is_superseded: false }
@@ -179,6 +185,11 @@ impl Checks {
         else {
             return;
         };
+        if now.since(check.sent) >= SLOW && nodes > BURST {
+            for _ in 0..SLOW_PENALTY {
+                self.starts.take(now.max(self.starts.available_at()));
+            }
+        }
         let outcome = if now.since(check.sent) > TIMEOUT { Outcome::timed_out(&check.node) } else { outcome };
         let delay = if outcome.problem().is_some() {
             target.backoff.next_delay()

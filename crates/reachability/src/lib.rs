@@ -46,6 +46,9 @@ const ROUTINE_RATE_MAX: u32 = 8;
 /// Upper bound on all probes of members per unit. Each costs two handshakes, so slow members must not multiply them.
 const RATE_MAX: u32 = 32;
 
+/// The same while this node is starved of CPU time. Its probes then time out for its own reasons, and add to its load.
+const STARVED_RATE_MAX: u32 = 4;
+
 /// Upper bounds on pending routine probes, and on pending retries. They are separate, so that neither kind can starve the other.
 const PENDING_MAX: [usize; 2] = [64, 128];
 
@@ -98,6 +101,7 @@ pub struct Monitor {
     /// Numbers of pending routine probes, and of pending retries.
     pending: [usize; 2],
     starts: TokenBucket,
+    is_starved: bool,
     /// Round of the last report of a leader.
     round: u64,
     /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
@@ -116,6 +120,7 @@ impl Monitor {
             targets,
             pending: [0; 2],
             starts: TokenBucket::new(RATE_MAX, unit / RATE_MAX),
+            is_starved: false,
             round: 0,
             active: None,
             connected_since: None,
@@ -145,6 +150,20 @@ impl Monitor {
             let targets = members.iter().copied().map(Target::Member).chain([Target::Coordination]);
             self.targets =
                 targets.map(|target| (target, known.remove(&target).unwrap_or_default())).collect();
+        }
+    }
+
+    /// Records whether this node is starved of CPU time. When that ends, the results are discarded, because they describe the
+    /// starvation instead of the network. Call this before [`observe`](Self::observe).
+    pub fn set_starved(&mut self, is_starved: bool) {
+        if std::mem::replace(&mut self.is_starved, is_starved) == is_starved {
+            return;
+        }
+        let rate = if is_starved { STARVED_RATE_MAX } else { RATE_MAX };
+        self.starts = TokenBucket::new(rate, self.unit / rate);
+        if !is_starved {
+            self.active = None;
+            self.targets.clear();
         }
     }
 

@@ -190,3 +190,16 @@ fn a_hundred_slow_members_are_probed_at_a_bounded_rate_and_a_handover_still_prec
     let proven = candidate.run(ASKED, 30, |_| true).iter().position(|it| *it == reach(99, 0)).unwrap();
     assert!(impaired + proven <= 17, "{impaired} + {proven}");
 }
+
+#[test]
+fn a_starved_node_probes_slowly_and_discards_the_results_when_it_recovers() {
+    let mut bench = Bench::new(99);
+    bench.monitor.set_starved(true);
+    let reports = bench.run(ASKED, 20, |_| false);
+    assert!(bench.started <= 20 * (STARVED_RATE_MAX as usize + 1), "{}", bench.started);
+    assert!(reports[19].is_some_and(|report| report.is_impaired()));
+
+    bench.monitor.set_starved(false);
+    bench.started = 0;
+    assert_eq!((bench.run(CANDIDATE, 5, |_| true), bench.started), (vec![None; 5], 0));
+}

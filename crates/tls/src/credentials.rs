@@ -253,5 +253,8 @@ pub(crate) fn shown(connection: &rustls::CommonState) -> Certificate {
     reason = "it has no post-quantum key exchange; the library that has needs minutes to compile"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    let mut provider = ring::default_provider();
+    // The default of rustls, P-384, takes most of the CPU time of a handshake. It remains available to peers that require it.
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+    Arc::new(provider)
 }

@@ -132,3 +132,18 @@ fn a_node_that_knows_no_leader_checks_the_whole_roster_before_it_reports_an_outa
     });
     assert_eq!(outages, [false, true]);
 }
+
+#[test]
+fn slow_responses_lower_the_rate() {
+    let mut bench = Bench::new(99);
+    let (until, mut checked) = (bench.now + Duration::from_secs(60), 0);
+    while bench.now < until {
+        let check = bench.checks.start(bench.now);
+        bench.now = bench.now + SLOW;
+        if let Some(check) = check {
+            bench.checks.finish(&check, Outcome::timed_out(&check.node), bench.now);
+            checked += 1;
+        }
+    }
+    assert!((40..=60).contains(&checked), "{checked}");
+}

@@ -101,6 +101,7 @@ impl Prober {
                 LinkState::Connected { since, .. } => Some(since),
                 LinkState::Disconnected { .. } | LinkState::Ended(_) => None,
             };
+            monitor.set_starved(state.starved_since.is_some());
             monitor.observe(role, &members.keys().copied().collect::<Vec<_>>(), connected_since, now);
             check.observe(view.leader.as_ref().map(|leader| leader.epoch.0), now);
             // A probe during an outage of ZooKeeper would delay the election that follows it.

@@ -220,3 +220,11 @@ fn only_a_ca_is_trusted_to_make_certificates() {
     std::fs::write(&ada, alone).unwrap();
     assert!(files(&ada).load(NODE_NAME).unwrap_err().to_string().contains("no trusted CA"));
 }
+
+#[test]
+fn the_cheapest_key_exchange_is_preferred_and_the_others_remain() {
+    use tokio_rustls::rustls::NamedGroup;
+
+    let groups: Vec<_> = crate::credentials::provider().kx_groups.iter().map(|group| group.name()).collect();
+    assert_eq!((groups[0], groups.len()), (NamedGroup::X25519, 3));
+}

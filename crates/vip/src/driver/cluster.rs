@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coord::{Generation, GroupLease};
+use futures::FutureExt;
 use proto::NodeId;
 use proto::vip::{ConfigText, Drained, NodeReport, ServiceName};
 
@@ -14,7 +15,7 @@ use crate::announce::Announcements;
 use crate::config::{self, Config};
 use crate::holder::timing::{check_timing, overdue_after};
 use crate::holder::{Assigned, Core, Event, ServiceLedger, Settings};
-use crate::store::{Assignment, Change, Document, Followers, Found, Holder, Store, Term};
+use crate::store::{Assignment, Change, Document, FOLLOWED_MAX, Followers, Found, Holder, Store, Term};
 
 /// What the coordination service stores about one service, as last read. In each field, the outer none means that the document
 /// was not read yet on this session; the inner none means that it does not exist.
@@ -74,6 +75,14 @@ impl Cluster {
         self.heard.clear();
         self.services = None;
         self.documents.clear();
+    }
+
+    fn set_report(&mut self, node: NodeId, document: Document<NodeReport>) {
+        self.heard.insert(node.clone());
+        match readable(document) {
+            Some(found) => drop(self.reports.insert(node, found.value)),
+            None => drop(self.reports.remove(&node)),
+        }
     }
 
     pub(super) fn has_all_reports(&self) -> bool {
@@ -223,7 +232,25 @@ impl Driver {
         self.feed_all(&Event::Session(None));
     }
 
-    pub(super) fn change(&mut self, change: Change) {
+    /// Applies a change, together with the reports that wait behind it. Evaluating the reports takes time for every node, so doing
+    /// that after each one would cost the square of the cluster's size.
+    pub(super) fn changes(&mut self, first: Change) {
+        let (mut next, mut reports) = (Some(first), 0);
+        while let Some(Change::Report(node, document)) = next.take_if(|it| matches!(it, Change::Report(..))) {
+            self.cluster.set_report(node, document);
+            reports += 1;
+            let connected = self.connected.as_mut().filter(|_| reports < FOLLOWED_MAX);
+            next = connected.and_then(|connected| connected.followers.next().now_or_never().flatten());
+        }
+        if reports > 0 {
+            self.refresh_peers();
+        }
+        if let Some(change) = next {
+            self.change(change);
+        }
+    }
+
+    fn change(&mut self, change: Change) {
         match change {
             Change::Config(document) => {
                 (self.cluster.config_seen, self.cluster.config_known) = (true, true);
@@ -315,11 +342,7 @@ impl Driver {
                 self.refresh_peers();
             }
             Change::Report(node, document) => {
-                self.cluster.heard.insert(node.clone());
-                match readable(document) {
-                    Some(found) => drop(self.cluster.reports.insert(node, found.value)),
-                    None => drop(self.cluster.reports.remove(&node)),
-                }
+                self.cluster.set_report(node, document);
                 self.refresh_peers();
             }
             Change::Ended(_) => self.session_over(),

@@ -312,7 +312,7 @@ impl Driver {
             Event::Request(request) => self.request(request),
             Event::Control => self.take_control(),
             Event::Facts => self.take_facts(),
-            Event::Change(Some(change)) => self.change(change),
+            Event::Change(Some(change)) => self.changes(change),
             Event::Change(None) => self.session_over(),
             Event::Commit(sent) => self.committed(sent),
             Event::Connection => self.connection_changed(),
