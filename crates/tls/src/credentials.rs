@@ -170,7 +170,10 @@ impl Credentials {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(server_or_node))
             .with_client_auth_cert(chain.clone(), key.clone_key())?;
-        let client = ClientConfig::builder_with_provider(provider)
+        // A server chooses P-384 whenever it is offered, and that takes most of the CPU time of a handshake. Nodes of every release
+        // support X25519, which is as strong as the P-256 keys of their certificates.
+        let to_nodes = CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..(*provider).clone() };
+        let client = ClientConfig::builder_with_provider(Arc::new(to_nodes))
             .with_protocol_versions(&[&TLS13])?
             .with_webpki_verifier(Arc::clone(&nodes))
             .with_client_auth_cert(chain.clone(), key)?;
@@ -253,8 +256,5 @@ pub(crate) fn shown(connection: &rustls::CommonState) -> Certificate {
     reason = "it has no post-quantum key exchange; the library that has needs minutes to compile"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    // The default of rustls, P-384, takes most of the CPU time of a handshake. It remains available to peers that require it.
-    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
-    Arc::new(provider)
+    Arc::new(ring::default_provider())
 }

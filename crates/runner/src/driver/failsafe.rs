@@ -13,6 +13,8 @@ use crate::options::Options;
 
 /// The number of heartbeat intervals without a leader's response after which the runner requests promises.
 const SILENT_HEARTBEATS: u32 = 2;
+/// The time within which a node that has stopped or restarted causes a denial, as opposed to one that is slow.
+const PROMPT_DENIAL: Duration = Duration::from_millis(750);
 /// The interval at which a lasting denial is logged again.
 const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -21,6 +23,8 @@ const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Failsafe {
     /// The time of the next request for promises, unless a leader responds before.
     request_at: Instant,
+    /// The time of the latest request.
+    requested_at: Instant,
     /// The duration of the latest grant or promise.
     authority: Duration,
     /// True if the node was alone on the roster when the runner last checked.
@@ -40,6 +44,7 @@ impl Failsafe {
     pub(super) fn new(options: &Options, now: Instant) -> Self {
         Self {
             request_at: now + silence_max(options),
+            requested_at: now,
             authority: Duration::ZERO,
             is_alone: is_alone(options),
             outage: None,
@@ -76,6 +81,7 @@ impl Driver {
             return;
         }
         let Some(access) = self.options.failsafe.clone() else { return };
+        self.failsafe.requested_at = now;
         self.failsafe.request_at = now + self.renewal().interval;
         if !self.failsafe.is_alone {
             // Another node may have taken over, and may have left the roster since.
@@ -163,8 +169,10 @@ impl Driver {
 
     fn denied(&mut self, attempts: &[AttemptId], denial: &Arc<str>, now: Instant) {
         let Some(outage) = &mut self.failsafe.outage else { return };
-        // A large cluster renews rarely, so the retries become more frequent as the deadline approaches.
-        if let Some(lapse_at) = self.deadlines_due_at {
+        // A large cluster renews rarely, so the retries become more frequent as the deadline approaches. A slow denial
+        // may be caused by overload, which they would only increase.
+        let is_prompt = now.since(self.failsafe.requested_at) < PROMPT_DENIAL;
+        if let Some(lapse_at) = self.deadlines_due_at.filter(|_| is_prompt) {
             let retry_at = now + (lapse_at.since(now) / 3).max(self.options.heartbeat);
             self.failsafe.request_at = self.failsafe.request_at.min(retry_at);
         }

@@ -221,10 +221,14 @@ fn only_a_ca_is_trusted_to_make_certificates() {
     assert!(files(&ada).load(NODE_NAME).unwrap_err().to_string().contains("no trusted CA"));
 }
 
-#[test]
-fn the_cheapest_key_exchange_is_preferred_and_the_others_remain() {
-    use tokio_rustls::rustls::NamedGroup;
-
-    let groups: Vec<_> = crate::credentials::provider().kx_groups.iter().map(|group| group.name()).collect();
-    assert_eq!((groups[0], groups.len()), (NamedGroup::X25519, 3));
+#[tokio::test]
+async fn nodes_use_the_cheap_key_exchange() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = load(bundle(dir.path(), &[NODE_NAME, "n1"], &[&ca("one")]));
+    let (near, far) = tokio::io::duplex(64 * 1024);
+    let connected = tokio_rustls::TlsConnector::from(own.client).connect(own.name, near);
+    let accepted = tokio_rustls::TlsAcceptor::from(own.server).accept(far);
+    let (stream, _) = tokio::try_join!(connected, accepted).unwrap();
+    let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), tokio_rustls::rustls::NamedGroup::X25519);
 }
