@@ -165,7 +165,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the keeper knows nobody but the clock, and who may connect"
             } else if from == "harness" && own.contains(to) && !["clock", "keeper", "removal"].contains(&to) {
                 "what every test uses, uses the keeper at most"
-            } else if to == "keeper" && !["node", "cli"].contains(&from) && !proof && !dev {
+            } else if to == "keeper" && !["node", "cli"].contains(&from) && !proof {
                 "only the node, its command line and tests start a keeper, the others speak to one"
             } else if to.starts_with(WRITTEN_FOR) {
                 "it belongs to users of a release: nobody builds on it"

@@ -139,3 +139,13 @@ fn ended(failure: &Died) -> Failure {
 fn died(why: &str) -> Failure {
     Failure::new(Exit::Died, format!("cannot start the keeper: {why}"))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_doctor_recommends_the_space_that_the_keeper_needs() {
+        for data_bytes in [0, 1 << 20, 1 << 30, u64::MAX] {
+            assert_eq!(doctor::keeper_disk_bytes(data_bytes), keeper::store::disk_bytes_for(data_bytes));
+        }
+    }
+}

@@ -29,6 +29,7 @@
 )]
 
 mod settings;
+pub use judge::data::keeper_disk_bytes;
 pub use settings::Settings;
 
 mod report;

@@ -102,6 +102,8 @@ pub struct Monitor {
     pending: [usize; 2],
     starts: TokenBucket,
     is_starved: bool,
+    /// Time until which this node does not linger, because starvation instead of an intermittent fault has caused the failures.
+    linger_from: Instant,
     /// Round of the last report of a leader.
     round: u64,
     /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
@@ -121,6 +123,7 @@ impl Monitor {
             pending: [0; 2],
             starts: TokenBucket::new(RATE_MAX, unit / RATE_MAX),
             is_starved: false,
+            linger_from: Instant::default(),
             round: 0,
             active: None,
             connected_since: None,
@@ -142,6 +145,14 @@ impl Monitor {
         (self.role, self.connected_since) = (role, connected_since);
         if needed {
             self.active = Some((self.active.map_or(now, |(since, _)| since), now + self.unit * LINGER));
+        }
+        if self.is_starved {
+            self.linger_from = now + self.unit * LINGER;
+        }
+        // A new measurement has no report yet, and must be able to find a lasting fault.
+        let is_measuring = self.active.is_some_and(|(since, _)| now.since(since) < self.unit * PROVEN_AFTER);
+        if !needed && !is_measuring && now < self.linger_from {
+            self.active = None;
         }
         // A node that is alone has no member to reach, and no candidate to compare itself with.
         self.active = self.active.filter(|(_, until)| now < *until && !members.is_empty());

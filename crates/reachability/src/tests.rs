@@ -203,3 +203,18 @@ fn a_starved_node_probes_slowly_and_discards_the_results_when_it_recovers() {
     bench.started = 0;
     assert_eq!((bench.run(CANDIDATE, 5, |_| true), bench.started), (vec![None; 5], 0));
 }
+
+#[test]
+fn a_candidate_does_not_linger_soon_after_starvation() {
+    let mut bench = Bench::new(4);
+    for is_starved in [true, false] {
+        bench.monitor.set_starved(is_starved);
+        bench.run(ASKED, 4, |_| true);
+        bench.run(CANDIDATE, 1, |_| true);
+        assert!(!bench.monitor.is_active());
+    }
+    bench.run(CANDIDATE, LINGER as usize, |_| true);
+    bench.run(ASKED, 4, |_| true);
+    bench.run(CANDIDATE, 10, |_| true);
+    assert!(bench.monitor.is_active());
+}

@@ -42,7 +42,7 @@ impl Keeper {
 }
 
 /// Returns the disk space that a keeper needs for its data: two snapshots, a margin for its log, and the space that it leaves free.
-const fn keeper_disk_bytes(data_bytes: u64) -> u64 {
+pub const fn keeper_disk_bytes(data_bytes: u64) -> u64 {
     data_bytes.saturating_mul(2).saturating_add((16 + 64) << 20)
 }
 
@@ -173,13 +173,6 @@ fn bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_recommended_space_is_what_the_keeper_needs() {
-        for data_bytes in [0, 1 << 20, 1 << 30, u64::MAX] {
-            assert_eq!(keeper_disk_bytes(data_bytes), keeper::store::disk_bytes_for(data_bytes));
-        }
-    }
 
     fn ids(report: &Report) -> Vec<&str> {
         report.findings.iter().map(|finding| finding.id).collect()
