@@ -42,8 +42,8 @@ pub use runtime::{ClientRuntime, Host};
 
 mod session;
 pub use session::{
-    CallError, CallFailure, ChildrenFollower, CloseError, ConnectError, Ended, Generation, Link, LinkState,
-    Node, NodeFollower, Session, SessionId, Stat, exposed,
+    CallError, CallFailure, ChildrenFollower, CloseError, ConnectError, Ended, FollowerGroup, Generation,
+    Link, LinkState, Node, NodeFollower, Session, SessionId, Stat, exposed,
 };
 
 mod write;

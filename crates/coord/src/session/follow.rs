@@ -5,16 +5,51 @@
 //! faster than the reads are reported as one.
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use clock::Backoff;
 use failpoints::Bug;
-use futures::future::BoxFuture;
-use tokio::sync::watch;
+use futures::future::{BoxFuture, OptionFuture};
+use tokio::sync::{Semaphore, watch};
 use zookeeper_client as zk;
 
 use super::link::{backoff, connected};
 use super::{CallError, CallFailure, Ended, Link, LinkState, Node, Stat};
+
+/// The number of reads that a [`FollowerGroup`] has in progress. A server responds in order, so it also bounds the number of reads
+/// that delay the session's next lease probe.
+const GROUP_READS_MAX: usize = 8;
+
+/// Creates followers for a set of znodes that grows with the cluster. They take turns to read, and share one `sync` per connection.
+#[derive(Debug)]
+pub struct FollowerGroup {
+    link: Link,
+    shared: Arc<GroupState>,
+}
+
+#[derive(Debug)]
+struct GroupState {
+    reads: Semaphore,
+    /// The number of the latest connection on which a follower has called `sync`, or 0. Connections are numbered from 1.
+    synced: AtomicU64,
+}
+
+impl FollowerGroup {
+    /// Creates an empty group on the session of `link`.
+    pub fn new(link: &Link) -> Self {
+        let shared = GroupState { reads: Semaphore::new(GROUP_READS_MAX), synced: AtomicU64::new(0) };
+        Self { link: link.clone(), shared: Arc::new(shared) }
+    }
+
+    /// Like [`Link::follow_node`], except that the first state is only as recent as the session's earlier reads.
+    pub fn follow_node(&self, path: String) -> NodeFollower {
+        let mut follower = NodeFollower::new(&self.link, path);
+        follower.core.group = Some(Arc::clone(&self.shared));
+        follower
+    }
+}
 
 /// Reports the present state of one ZooKeeper node, and each later change.
 #[derive(Debug)]
@@ -99,6 +134,7 @@ struct Core {
     /// True if changes are no longer noticed, because the failpoint [`Bug::WatchNotRearmed`] simulates this fault.
     ignores_events: bool,
     backoff: Backoff,
+    group: Option<Arc<GroupState>>,
 }
 
 impl fmt::Debug for Core {
@@ -115,7 +151,7 @@ impl Core {
         let state = link.state();
         let backoff = backoff(link.session_id());
         let link = link.accepting_late_responses();
-        Self { link, path, state, synced: None, armed: None, ignores_events: false, backoff }
+        Self { link, path, state, synced: None, armed: None, ignores_events: false, backoff, group: None }
     }
 
     /// Waits until the node has to be read: at the start, after ZooKeeper has reported a change, and after a reconnect.
@@ -145,6 +181,9 @@ impl Core {
     /// has to be repeated.
     async fn synced(&mut self) -> Result<bool, Ended> {
         let connection = connected(&mut self.state).await?;
+        if self.group.as_ref().is_some_and(|group| group.synced.load(Ordering::Relaxed) == connection) {
+            self.synced = Some(connection);
+        }
         if self.synced == Some(connection) {
             return Ok(true);
         }
@@ -152,6 +191,9 @@ impl Core {
         let done = self.settle(synced).await?.is_some();
         if done {
             self.synced = Some(connection);
+            if let Some(group) = &self.group {
+                group.synced.fetch_max(connection, Ordering::Relaxed);
+            }
         }
         Ok(done)
     }
@@ -177,6 +219,8 @@ impl Core {
     }
 
     async fn read(&mut self) -> Result<Option<Option<Node>>, Ended> {
+        let group = self.group.clone();
+        let _turn = OptionFuture::from(group.as_ref().map(|group| group.reads.acquire())).await;
         if !self.synced().await? {
             return Ok(None);
         }

@@ -10,7 +10,7 @@ mod state;
 
 pub use error::{CallError, CallFailure, CloseError, ConnectError};
 pub use exposure::exposed;
-pub use follow::{ChildrenFollower, NodeFollower};
+pub use follow::{ChildrenFollower, FollowerGroup, NodeFollower};
 pub use link::Link;
 pub use node::{Generation, Node, SessionId, Stat};
 pub use state::{Ended, LinkState};

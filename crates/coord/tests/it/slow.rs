@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clock::BootClock;
 use coord::log::LogFollower;
-use coord::{ClientRuntime, Options, Session};
+use coord::{ClientRuntime, FollowerGroup, Options, Session};
 use harness::{Flow, Proxy};
 
 use crate::common::{SOON, layout, options, session};
@@ -57,4 +57,17 @@ async fn a_late_response_does_not_abort_reading_the_task_log() {
     });
     let sent = sent.await;
     assert!(sent < 150, "{sent} bytes");
+}
+
+#[tokio::test]
+async fn a_group_of_followers_has_few_requests_in_progress() {
+    let sent = sent_while_slow(async |link| {
+        let group = FollowerGroup::new(link);
+        let mut followers: Vec<_> = (0..100).map(|n| group.follow_node(format!("/test/{n:07}"))).collect();
+        let states = futures::future::join_all(followers.iter_mut().map(|follower| follower.next())).await;
+        assert_eq!(states, vec![Ok(None); 100]);
+    });
+    // One `sync` for each follower would have 2,900 bytes.
+    let sent = sent.await;
+    assert!(sent < 400, "{sent} bytes");
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coord::{ChildrenFollower, Ended, Node, NodeFollower};
+use coord::{ChildrenFollower, Ended, FollowerGroup, Node, NodeFollower};
 use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable, BoxFuture};
 use futures::stream::{self, BoxStream, FuturesUnordered};
@@ -110,6 +110,7 @@ struct Unwanted;
 
 struct Loop {
     store: Store,
+    reports: FollowerGroup,
     to: mpsc::Sender<Change>,
     turns: FuturesUnordered<Abortable<BoxFuture<'static, Turn>>>,
     live: BTreeMap<Key, AbortHandle>,
@@ -118,7 +119,9 @@ struct Loop {
 async fn run(store: Store, to: mpsc::Sender<Change>) {
     let mut services = listings(store.link.follow_children(store.layout.vips()), Duration::ZERO);
     let mut nodes = listings(store.link.follow_children(store.layout.vip_nodes()), PAUSE_PER_NODE);
-    let mut all = Loop { store, to: to.clone(), turns: FuturesUnordered::new(), live: BTreeMap::new() };
+    let reports = FollowerGroup::new(&store.link);
+    let mut all =
+        Loop { store, reports, to: to.clone(), turns: FuturesUnordered::new(), live: BTreeMap::new() };
     for key in [Key::Config, Key::Drained] {
         all.follow(key);
     }
@@ -177,7 +180,10 @@ impl Loop {
 
     fn follow(&mut self, key: Key) {
         if !self.live.contains_key(&key) {
-            let follower = self.store.link.follow_node(self.path(&key));
+            let follower = match key {
+                Key::Report(_) => self.reports.follow_node(self.path(&key)),
+                _ => self.store.link.follow_node(self.path(&key)),
+            };
             self.go_on(key, follower);
         }
     }
