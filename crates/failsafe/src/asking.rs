@@ -53,12 +53,21 @@ impl Promisers for Handle {
 }
 
 impl Handle {
-    /// Requests binding promises for the subjects whose trial has succeeded.
+    /// Requests binding promises for the subjects whose trial has succeeded. A request that was granted is the trial for
+    /// the next one.
     async fn collect(&self, request: Request) -> Promises {
         let Request { subjects, attempts } = &request;
         let Some((cluster, mut peers)) = self.ledger().lock().roster().cloned() else {
             return denied(subjects.len(), "this node does not take part in failsafe mode");
         };
+        let known = peers.len();
+        if self.take_granted(subjects) {
+            let renewal = self.round(cluster, &peers, subjects.clone(), attempts, true).await;
+            if renewal.unasked.is_empty() {
+                self.record_granted(subjects, &renewal.promises);
+                return renewal.promises;
+            }
+        }
         let mut promises = Vec::new();
         for _ in 0..TRIALS_MAX {
             if peers.len() > ROSTER_MAX {
@@ -81,7 +90,30 @@ impl Handle {
                 .zip(binding)
                 .for_each(|(trial, it)| *trial = it);
         }
+        if peers.len() == known {
+            self.record_granted(subjects, &promises);
+        }
         promises
+    }
+
+    /// Returns true if the latest request for each subject was granted. Removes the records, so that a request that is denied or
+    /// canceled is followed by a trial.
+    fn take_granted(&self, subjects: &[Subject]) -> bool {
+        let now = self.options().clock.now();
+        let granted = &mut self.published().granted;
+        granted.retain(|_, until| now < *until);
+        let is_renewal = subjects.iter().all(|subject| granted.contains_key(subject));
+        for subject in subjects {
+            granted.remove(subject);
+        }
+        is_renewal
+    }
+
+    fn record_granted(&self, subjects: &[Subject], promises: &Promises) {
+        let granted = subjects.iter().zip(promises);
+        let granted =
+            granted.filter_map(|(subject, promise)| Some((subject.clone(), *promise.as_ref().ok()?)));
+        self.published().granted.extend(granted);
     }
 
     async fn round(
@@ -143,3 +175,6 @@ impl Handle {
 fn denied(subjects: usize, reason: &str) -> Promises {
     vec![Err(Denial { reason: reason.to_owned(), is_superseded: false }); subjects]
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,11 +1,12 @@
 //! The handle through which a node's components use failsafe mode.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock::{Instant, Jitter};
 use promises::{Access, Ledger, ROSTER_MAX, Roster, SharedLedger, Standing};
-use proto::failsafe::{FailsafeStatus, Peers, PromiseRequest, PromiseResponse};
+use proto::failsafe::{FailsafeStatus, Peers, PromiseRequest, PromiseResponse, Subject};
 use proto::{ClusterId, NodeId, level};
 use tokio::sync::{Notify, watch};
 
@@ -39,6 +40,8 @@ pub(crate) struct Published {
     pub(crate) failure: Option<(String, Instant)>,
     /// The address of the leader that responded to the latest request.
     pub(crate) leader: Option<String>,
+    /// The subjects whose latest request was granted by exactly the nodes in the copy of the roster, with the end of each promise.
+    pub(crate) granted: HashMap<Subject, Instant>,
 }
 
 /// The part of an [`Observation`] that the driver follows.

@@ -1,0 +1,105 @@
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clock::ManualClock;
+use lifecycle::Mutex;
+use promises::{Owner, Settings};
+use proto::Incarnation;
+use proto::failsafe::Peer;
+
+use super::*;
+use crate::options::{Options, Transport};
+
+const FENCE: Duration = Duration::from_secs(30);
+
+fn node(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+/// The node n2, which promises everything while it is reachable.
+#[derive(Debug, Default)]
+struct OtherNode {
+    is_unreachable: AtomicBool,
+    /// Whether each request was binding.
+    requests: Mutex<Vec<bool>>,
+}
+
+impl Transport for OtherNode {
+    fn promise<'a>(
+        &'a self,
+        _: &'a str,
+        request: PromiseRequest,
+    ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
+        self.requests.lock().push(request.is_binding);
+        let response = PromiseResponse {
+            node: node("n2"),
+            is_serving: false,
+            unasked: Peers::new(),
+            answers: vec![Ok(proto::millis(FENCE)); request.subjects.len()],
+        };
+        let is_unreachable = self.is_unreachable.load(Ordering::Relaxed);
+        async move { if is_unreachable { Err("no route".to_owned()) } else { Ok(response) } }.boxed()
+    }
+
+    fn timed_out(&self, _: &str) {}
+}
+
+fn holder(other: Arc<OtherNode>, clock: &ManualClock) -> Handle {
+    let handle = Handle::new(Options {
+        settings: Settings {
+            node: node("n1"),
+            incarnation: Incarnation::from_u128(1),
+            fence: FENCE,
+            drift: Duration::ZERO,
+            patience: FENCE,
+        },
+        owner: Owner {
+            node: node("n1"),
+            address: String::new(),
+            lock: None,
+            machine: BTreeSet::new(),
+            has_keeper: false,
+        },
+        is_enabled: true,
+        data_dir: PathBuf::new(),
+        identity: 1,
+        layout: coord::Layout::new("/taskd"),
+        decode_revision: None,
+        transport: other,
+        clock: Arc::new(clock.clone()),
+        stalls: lifecycle::StallDetector::default(),
+        heartbeat: lifecycle::Progress::default(),
+        failpoints: Default::default(),
+    });
+    let peers = ["n1", "n2"].map(|name| (node(name), Peer { address: String::new(), identity: 1 }));
+    handle.set_copy(Some((ClusterId::from_u128(1), peers.into())));
+    handle
+}
+
+#[tokio::test]
+async fn only_a_request_that_follows_a_granted_one_omits_the_trial() {
+    const TRIAL: bool = false;
+    const BINDING: bool = true;
+    let (other, clock) = (Arc::new(OtherNode::default()), ManualClock::default());
+    let handle = holder(Arc::clone(&other), &clock);
+    let rows: [(&str, u64, bool, &[bool]); 8] = [
+        // subject, seconds since the previous request, reachable, requests
+        ("n1", 1, true, &[TRIAL, BINDING]),
+        ("n1", 1, true, &[BINDING]),
+        ("w1", 1, true, &[TRIAL, BINDING]),
+        ("n1", 1, false, &[BINDING]),
+        ("n1", 1, false, &[TRIAL]),
+        ("n1", 1, true, &[TRIAL, BINDING]),
+        ("n1", 29, true, &[BINDING]),
+        ("n1", 30, true, &[TRIAL, BINDING]),
+    ];
+    for (row, (subject, seconds, is_reachable, expected)) in rows.into_iter().enumerate() {
+        clock.advance(Duration::from_secs(seconds));
+        other.is_unreachable.store(!is_reachable, Ordering::Relaxed);
+        let request = Request { subjects: vec![Subject::Attempts(node(subject))], attempts: Vec::new() };
+        assert_eq!(handle.collect(request).await[0].is_ok(), is_reachable, "row {row}");
+        assert_eq!(std::mem::take(&mut *other.requests.lock()), expected, "row {row}");
+    }
+}
