@@ -80,7 +80,7 @@ pub(super) fn input(
             .iter()
             .map(|(node, since)| (node.clone(), now.since(*since)))
             .collect(),
-        vips: vips(published),
+        vips: Vips::default(),
         timing: Timing {
             session: view.map_or(identity.session_timeout, |view| view.session_timeout),
             session_asked: identity.session_timeout,
@@ -112,7 +112,8 @@ fn excluded(view: &View) -> Vec<Excluded> {
     all.map(describe).collect()
 }
 
-fn vips(published: &NodeState) -> Vips {
+/// Returns the findings about virtual IPs. Their cost grows with the number of nodes.
+pub(super) fn vips(published: &NodeState) -> Vips {
     let Some(handle) = &published.vips else { return Vips::default() };
     let view = Arc::clone(&handle.view().borrow());
     if !view.connected {

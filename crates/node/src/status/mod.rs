@@ -159,7 +159,9 @@ impl Reporter {
             members::merge_operator_settings(&mut input, sample.operations);
         }
         input.stalls = self.progress.stalls(&published, self.stalls.borrow().clone());
+        // A member that requests the status has its own findings about virtual IPs.
         if scope != Scope::Local {
+            input.vips = collect::vips(&published);
             if let Some(quorum) = published.quorum.as_ref().filter(|_| scope == Scope::Members) {
                 quorum.refresh();
             }
