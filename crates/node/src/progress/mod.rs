@@ -126,8 +126,12 @@ impl Monitor {
             stalls.commit_ms = beyond(uncommitted, reachability::FAILS_AFTER);
             stalls.requests_ms = beyond(unanswered, STALLED_UNITS);
         }
-        let starved =
-            state.starved_since.map(|since| (diagnosis::STARVED_COMPONENT, self.clock.now().since(since)));
+        // Earlier releases would report the starvation as a stalled component, and recommend a restart.
+        let is_understood = state.view.as_ref().is_none_or(|view| view.level >= proto::level::FIFTH);
+        let starved = state
+            .starved_since
+            .filter(|_| is_understood)
+            .map(|since| (diagnosis::STARVED_COMPONENT, self.clock.now().since(since)));
         for (component, span) in self.components().chain(starved).filter(|(_, span)| !span.is_zero()) {
             stalls
                 .components

@@ -58,7 +58,7 @@ impl Counters {
     /// Returns the part of the time `elapsed` since the reading `before` that does not count toward a hang.
     fn lost_since(&self, before: &Self, elapsed: Duration) -> Duration {
         // `waited` includes neither a wait that is still in progress, nor stolen time, nor paging.
-        let is_runnable = self.state == 'R' && self.sleeps == before.sleeps;
+        let is_runnable = before.state == 'R' && self.state == 'R' && self.sleeps == before.sleeps;
         let is_paging = self.state == 'D' && self.major_faults > before.major_faults;
         let unhindered = if is_runnable || is_paging {
             self.ran.saturating_sub(before.ran)
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn only_time_in_which_a_thread_could_not_run_is_lost() {
         let before =
-            Counters { state: 'S', nice: 0, major_faults: 5, sleeps: 7, ran: ms(900), waited: ms(300) };
+            Counters { state: 'R', nice: 0, major_faults: 5, sleeps: 7, ran: ms(900), waited: ms(300) };
         let rows = [
             // Of 100 ms: state, major faults, sleeps, ran, waited, lost.
             ("deadlocked", 'S', 0, 0, 0, 0, 0),
@@ -136,6 +136,8 @@ mod tests {
             };
             assert_eq!(now.lost_since(&before, ms(100)), ms(lost), "{name}");
         }
+        let asleep = Counters { state: 'S', ..before };
+        assert_eq!(before.lost_since(&asleep, ms(100)), ms(0), "just woken");
     }
 
     #[test]

@@ -94,7 +94,7 @@ fn starve(number: usize, duration: Duration) {
                 "{opened} new connections in {WINDOW:?} from {since:?} after the release; {idle} when idle"
             );
             assert!(since <= RECOVERY_MAX, "the nodes are still reconnecting");
-            // A window can include one more round of the leader's probes.
+            // The periodic probes are not aligned with the windows.
             if opened <= idle + NODES.len() as u64 {
                 break;
             }
