@@ -40,7 +40,10 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
             );
             return Some(Finding::new(problem, free_up));
         }
-        Some(LogLimit::Quota) if is_keeper => (format!("the space available on {service}'s disk"), free_up),
+        Some(LogLimit::Quota) if is_keeper => (
+            format!("the space available on {service}'s disk"),
+            format!("{free_up} and, if the log has reached tasks.log_bytes_budget, raise that too"),
+        ),
         Some(limit @ LogLimit::RequestBytes) => {
             let raise = "raise jute.maxbuffer on every ZooKeeper server to at least its default of 1048575";
             return Some(Finding::new(stopped(limit), raise));

@@ -432,7 +432,7 @@ impl<T> Core<T> {
 
     /// Returns the keeper's disk if it limits the log.
     pub(super) fn limiting_disk(&self) -> Option<&KeeperDisk> {
-        self.disk.as_ref().filter(|disk| disk.is_full || self.bounds.quota_bytes.is_some())
+        self.disk.as_ref().filter(|disk| disk.is_full || self.bounds.budget_bytes < self.options.budget_bytes)
     }
 
     fn rebound(&mut self) {

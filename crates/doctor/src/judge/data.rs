@@ -75,7 +75,7 @@ pub(crate) fn volume(volume: &Volume, keeper: Option<Keeper>) -> Report {
             Some(_) => make(
                 "data-full",
                 what,
-                "the task log is limited to less than its budget, and submissions are rejected before the disk is full",
+                "the disk can limit the task log to less than its budget, and submissions are rejected before it is full",
                 format!("lower tasks.log_bytes_budget, or {free_up}"),
             ),
             None => make(

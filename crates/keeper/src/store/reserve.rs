@@ -85,7 +85,7 @@ impl Reserve {
             prune::before(disk, contents.base)?;
             usage.spare = 0;
         }
-        let resized = self.resize(usage.wanted().min(limit).saturating_sub(usage.files()), volume);
+        let resized = self.resize(usage.claim(limit).saturating_sub(usage.files()), volume);
         usage.reserve = self.len();
         usage.volume = disk.volume().unwrap_or(volume);
         // Another writer was faster, or a quota of the file system applies.

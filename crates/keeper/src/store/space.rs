@@ -58,7 +58,7 @@ impl Volume {
     }
 }
 
-/// One measurement of the data directory. All sizes are in bytes.
+/// The measured use of the data directory. All sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Usage {
     pub(super) volume: Volume,
@@ -91,6 +91,12 @@ impl Usage {
     pub(super) fn wanted(&self) -> u64 {
         let ahead = self.state + self.state / 2 + 2 * self.volume.margin_bytes();
         self.needed + self.spare + ahead.next_multiple_of(self.volume.step_bytes())
+    }
+
+    /// Returns the space to claim within `limit`. Nothing is released while others have filled the volume: they would take it, the
+    /// lower limit would make clients delete data, and that would release more.
+    pub(super) fn claim(&self, limit: u64) -> u64 {
+        if self.volume.free_bytes < self.volume.floor_bytes() { limit } else { self.wanted().min(limit) }
     }
 
     /// Returns how far the log can grow before the next snapshot exceeds `limit`, or `None` if it already does.

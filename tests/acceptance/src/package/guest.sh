@@ -87,7 +87,8 @@ $(runs; state "$first")" "^$current" '^HEALTHY' '^daemon: root$' '^running$'
   said=$(install "$1")
   soon healthy
   result 'a downgrade under two tasks' "$said
-$(runs; state "$first"; state "$second")" "^taskd $1" '^HEALTHY' "^daemon: $2\$" '^running$'
+$(runs; state "$first"; state "$second"; ls /var/lib/taskd/keeper/reserve 2>&1)" \
+    "^taskd $1" '^HEALTHY' "^daemon: $2\$" '^running$' 'reserve.: No such file'
   for id in "$first" "$second"; do
     soon is "$id" succeeded
     result 'the task had one attempt, and its output is whole' \

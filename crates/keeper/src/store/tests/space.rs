@@ -115,6 +115,22 @@ fn the_store_continues_on_a_volume_that_others_have_filled() {
 }
 
 #[test]
+fn deleting_data_on_a_volume_that_others_keep_full_does_not_lower_the_limit() {
+    let mut fixture = Fixture::new();
+    fixture.grow_to(VOLUME_BYTES / 8);
+    fixture.disk.fill();
+    fixture.churn(VOLUME_BYTES / 4);
+    fixture.disk.fill();
+    let before = fixture.space();
+    for znode in 2..=fixture.znodes {
+        fixture.write(Request::Delete { path: format!("/{znode}"), version: -1 });
+        fixture.churn(VOLUME_BYTES / 32);
+        fixture.disk.fill();
+    }
+    assert_eq!(fixture.space(), before);
+}
+
+#[test]
 fn a_snapshot_that_does_not_fit_waits_for_space() {
     let mut fixture = Fixture::new();
     fixture.grow_to(VOLUME_BYTES / 3);
