@@ -152,7 +152,7 @@ enum Part {
     Model,
     /// Planted bugs, each of which has to be found
     Planted,
-    /// An upgrade from 0.3.0, then all workloads together under random faults, while resource usage has to level off
+    /// An upgrade from 0.4.0, then all workloads together under random faults, while resource usage has to level off
     Soak,
 }
 

@@ -51,14 +51,14 @@ const SDKS: [Sdk; 4] = [
         release: RELEASED,
         module: "released",
         is_python: true,
-        counts: ["0.4.0 Python tasks", "0.3.0 Python submissions"],
+        counts: ["0.4.0 Python tasks", "0.4.0 Python submissions"],
     },
     Sdk {
         name: "old-typescript",
         release: RELEASED,
         module: "released",
         is_python: false,
-        counts: ["0.4.0 TypeScript tasks", "0.3.0 TypeScript submissions"],
+        counts: ["0.4.0 TypeScript tasks", "0.4.0 TypeScript submissions"],
     },
 ];
 /// The deadline of a worker's shutdown, whose own timeouts add up to 3 s.
