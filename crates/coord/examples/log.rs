@@ -1,7 +1,7 @@
 //! Measures the task log on a ZooKeeper ensemble: `log HOSTS` prints one JSON object.
 //!
-//! Appends one change at a time (latency of an idle log), then as many as the queue takes (group commit), and finally
-//! replays the log. Uses a root of its own and deletes it afterwards.
+//! Appends one change at a time (latency of an idle log), then as many as the queue accepts (group commit), and finally replays
+//! the log. Uses a dedicated root and deletes it afterwards.
 
 use std::collections::VecDeque;
 use std::error::Error;

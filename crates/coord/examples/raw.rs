@@ -1,8 +1,7 @@
-//! Measures a ZooKeeper ensemble without the task log, as a baseline for the benchmarks: `raw HOSTS` prints one JSON
-//! object.
+//! Measures a ZooKeeper ensemble without the task log, as a baseline for the benchmarks: `raw HOSTS` prints one JSON object.
 //!
-//! Runs single creates one at a time, single creates with many in flight, and creates in `multi`s of 50. Uses a parent
-//! node of its own and deletes it afterwards.
+//! Runs single creates one at a time, single creates with many in flight, and creates in `multi`s of 50. Uses a dedicated parent
+//! node and deletes it afterwards.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -37,7 +36,7 @@ fn options(mode: CreateMode) -> CreateOptions<'static> {
 async fn measure(hosts: &str) -> Result<String> {
     let client = Client::connector().with_session_timeout(Duration::from_secs(10)).connect(hosts).await?;
     if client.check_stat(ROOT).await?.is_some() {
-        // Removes what an interrupted run has left.
+        // Removes the nodes of an interrupted run.
         clean(&client).await?;
     }
     client.create(ROOT, b"", &options(CreateMode::Persistent)).await?;

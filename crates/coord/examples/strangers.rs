@@ -1,8 +1,8 @@
-//! Tries what a client without credentials can do with a cluster's data: `strangers HOSTS ROOT USER:PASSWORD`.
+//! Checks which operations a client without credentials can perform on a cluster's data: `strangers HOSTS ROOT USER:PASSWORD`.
 //!
-//! Lists every ZooKeeper node at and below the root with the credentials, and then tries to read, change, delete and extend each of
-//! them without. Prints the nodes with which something worked, and fails if there are any. Changes no data: each write names a version
-//! that no node has. A node that could be created is deleted again.
+//! Uses the credentials to list every ZooKeeper node at and below the root, then tries to read, modify, delete and create
+//! children of each node without them. Prints the nodes on which an operation was permitted, and fails if there are any. Changes
+//! no data: each write expects a version that no node has, and any node that is created is deleted again.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -13,7 +13,7 @@ use zookeeper_client::{Acls, Client, CreateMode, Error as Refusal};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// No node was changed that often.
+/// A version that no node has reached.
 const NO_VERSION: i32 = i32::MAX;
 
 fn main() -> Result<ExitCode> {
@@ -54,10 +54,10 @@ async fn look(hosts: &str, root: &str, credentials: &str) -> Result<(usize, BTre
     Ok((tried, open))
 }
 
-/// Tries everything on one node. Returns for each attempt whether it was refused.
+/// Tries every operation on one node. Returns whether each was denied.
 async fn attempts(stranger: &Client, path: &str) -> Result<Vec<(&'static str, bool)>> {
     let refused = |error: Option<Refusal>| match error {
-        // A node that has disappeared since it was listed is open to nobody.
+        // A node that was deleted since it was listed is not exposed.
         Some(Refusal::NoAuth | Refusal::NoNode) => Ok(true),
         Some(error @ (Refusal::ConnectionLoss | Refusal::SessionExpired)) => Err(error),
         Some(_) | None => Ok(false),
@@ -76,7 +76,7 @@ async fn attempts(stranger: &Client, path: &str) -> Result<Vec<(&'static str, bo
             refused(stranger.set_acl(path, &Acls::anyone_all(), Some(NO_VERSION)).await.err())?,
         ),
         ("create below", refused(created.err())?),
-        // There is no such child. The permission is checked before that is noticed.
+        // The child does not exist, but the server checks the permission first.
         ("delete below", matches!(stranger.delete(&child, Some(NO_VERSION)).await, Err(Refusal::NoAuth))),
     ])
 }

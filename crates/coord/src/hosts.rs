@@ -9,7 +9,7 @@ pub const DEFAULT_PORT: u16 = 2181;
 
 /// Servers of an ensemble and an optional root path: the parsed form of `HOST[:PORT],HOST[:PORT],…[/PATH]`.
 ///
-/// `Display` writes the normal form: every port, no blanks, the path once at the end.
+/// `Display` writes the normal form: explicit ports, no whitespace, the path once at the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hosts {
     /// The servers in the order given; at least one.
@@ -38,7 +38,7 @@ pub enum InvalidHosts {
     Server {
         /// The server as written in the connect string.
         server: String,
-        /// Mistake in the server's entry, as the end of a sentence: "has no usable port".
+        /// The problem with the entry, as the end of a sentence, such as "has an invalid port".
         what: &'static str,
     },
     /// The servers have different paths, or some have one and the last has none. A connect string has a single path, at
@@ -65,8 +65,8 @@ impl Hosts {
 impl FromStr for Hosts {
     type Err = InvalidHosts;
 
-    /// Parses a connect string. Skips empty entries and blanks around a server, as ZooKeeper's clients do. Also accepts
-    /// a path that is repeated after each server, which those clients would read as part of a host name.
+    /// Parses a connect string. Skips empty entries and whitespace around a server, as ZooKeeper's clients do. Also accepts a
+    /// path that is repeated after each server, which those clients would read as part of a host name.
     fn from_str(text: &str) -> Result<Self, InvalidHosts> {
         let places: Vec<&str> = text.split(',').map(str::trim).filter(|place| !place.is_empty()).collect();
         let mut servers = Vec::with_capacity(places.len());
@@ -145,12 +145,12 @@ impl fmt::Display for Server {
 }
 
 impl Server {
-    /// Returns the server with its IP address in a spelling that only the system's resolver understands: `2130706433`
-    /// for `127.0.0.1`, `::1%0` for `::1`.
+    /// Returns the server with its IP address in a notation that only the system's resolver understands: `2130706433` for
+    /// `127.0.0.1`, `::1%0` for `::1`.
     ///
-    /// This works around a fault of the ZooKeeper client. Without a route to an IP address, it retries in a busy loop,
-    /// which neither its own deadline nor a cancellation can end. If it has to ask the resolver first, it yields to
-    /// other tasks between the attempts.
+    /// This works around a bug in the ZooKeeper client. Without a route to an IP address, it retries in a busy loop, which
+    /// neither its own deadline nor a cancellation can interrupt. If it has to query the resolver first, it yields to other tasks
+    /// between the attempts.
     pub(crate) fn not_literal(&self) -> String {
         let Self { host, port } = self;
         if let Ok(address) = host.parse::<Ipv6Addr>() {

@@ -7,21 +7,21 @@
 //! | `tls`, `tls/_c_<uuid>-z-<revision>` | persistent, ephemeral | written when members' TLS settings conflict; a member's TLS state after a reload |
 //! | `candidates/_c_<uuid>-<node>` | ephemeral | exists while that node is ready to lead |
 //! | `candidates/_r_<uuid>-<node>` | ephemeral | that candidate's reachability report, while it or the leader is impaired |
-//! | `priority` | persistent | priority for leading of each node |
+//! | `priority` | persistent | leader priority of each node |
 //! | `leader` | ephemeral | node id, incarnation, epoch; a persistent placeholder while a rollback is not resolved |
-//! | `epoch` | persistent | its version is the epoch; its data the node that a handover is meant for |
+//! | `epoch` | persistent | its version is the epoch; its data names the target of a handover |
 //! | `terms` | persistent | recent terms, failed ones, hold-downs |
 //! | `history` | persistent | where recent terms began in the task log, and a rollback that is not resolved yet |
-//! | `nodes` | persistent | the nodes that the cluster remembers, and since when one is away |
+//! | `nodes` | persistent | the cluster's known nodes, and since when each has been absent |
 //! | `roster` | persistent | the nodes whose promises are required in failsafe mode |
 //! | `probes/<node>` | persistent | that node's lease probes; nothing watches it |
 //! | `tasks/log-<sequence>`, `bodies/` | persistent | segments of the task log, parts of large payloads |
 //! | `config`, `config/<revision>` | persistent | configuration of the virtual IPs, and earlier ones |
 //! | `drained` | persistent | nodes that may hold no virtual IP |
-//! | `vip-nodes/<node>` | ephemeral | what that node reports of itself and its virtual IPs |
-//! | `vips/<service>/assignment` | persistent | the nodes that are to hold the service, in order; the leader writes it |
+//! | `vip-nodes/<node>` | ephemeral | that node's report on its state and its virtual IPs |
+//! | `vips/<service>/assignment` | persistent | the nodes that should hold the service, in order; the leader writes it |
 //! | `vips/<service>/holder` | ephemeral | the node that holds the service |
-//! | `vips/<service>/term` | persistent | whether the service's addresses may still be somewhere |
+//! | `vips/<service>/term` | persistent | whether the service's addresses may still be configured on a node |
 
 use proto::NodeId;
 use proto::vip::ServiceName;
@@ -55,7 +55,7 @@ impl Layout {
         self.under("cluster")
     }
 
-    /// Parent of the ephemeral nodes that stand for the running members of the cluster.
+    /// Parent of the ephemeral nodes that represent the running members of the cluster.
     pub fn members(&self) -> String {
         self.under("members")
     }
@@ -65,7 +65,7 @@ impl Layout {
         self.under("tls")
     }
 
-    /// Parent of the ephemeral nodes that stand for the candidates for leadership.
+    /// Parent of the ephemeral nodes that represent the candidates for leadership.
     pub fn candidates(&self) -> String {
         self.under("candidates")
     }
@@ -80,7 +80,7 @@ impl Layout {
         self.under("leader")
     }
 
-    /// Persistent node that counts the terms of leadership. The version of the node is the present epoch.
+    /// Persistent node that counts the terms of leadership. The version of the node is the current epoch.
     pub fn epoch(&self) -> String {
         self.under("epoch")
     }
@@ -97,7 +97,7 @@ impl Layout {
         self.under("history")
     }
 
-    /// Persistent node that lists the cluster's known nodes, including those that are away.
+    /// Persistent node that lists the cluster's known nodes, including those that are absent.
     pub fn nodes(&self) -> String {
         self.under("nodes")
     }
@@ -139,8 +139,7 @@ impl Layout {
         format!("{}/config/{revision:010}", self.root)
     }
 
-    /// Persistent node that lists the machines that should have no virtual IPs at present, for example during
-    /// maintenance.
+    /// Persistent node that lists the machines that should currently have no virtual IPs, for example during maintenance.
     pub fn drained(&self) -> String {
         self.under("drained")
     }
@@ -160,7 +159,7 @@ impl Layout {
         self.under("vips")
     }
 
-    /// Parent of the nodes that say which machine should hold one virtual IP service, and which one does.
+    /// Parent of the nodes that record the assignment and the holder of one virtual IP service.
     pub fn vip(&self, service: &ServiceName) -> String {
         format!("{}/vips/{service}", self.root)
     }
@@ -175,13 +174,12 @@ impl Layout {
         format!("{}/holder", self.vip(service))
     }
 
-    /// Persistent node that tells whether some machine may still have the service's addresses on a network interface.
+    /// Persistent node that records whether some machine may still have the service's addresses on a network interface.
     pub fn vip_term(&self, service: &ServiceName) -> String {
         format!("{}/term", self.vip(service))
     }
 
-    /// Returns whether `path` belongs to the virtual IPs. A general clean-up of ephemeral nodes must leave such paths
-    /// alone.
+    /// Returns whether `path` belongs to the virtual IPs. A general cleanup of ephemeral nodes must skip such paths.
     pub fn is_vip(&self, path: &str) -> bool {
         [self.vips(), self.vip_nodes()]
             .iter()

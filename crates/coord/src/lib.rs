@@ -1,21 +1,21 @@
-//! Coordination through ZooKeeper. This is the only crate that uses `zookeeper-client`, and it exposes none of its
-//! types.
+//! Coordination through ZooKeeper. This is the only crate that uses `zookeeper-client`, and it exposes none of its types.
 //!
 //! ```text
-//!  Session (owner, one per ZooKeeper session) ── close() ──▶ nothing of it is left on the server
-//!    ├── monitor task   client's state ─▶ watch<LinkState>, own timer, "is it still the same session?"
-//!    ├── write actor    every non-idempotent write: pipelined, resolved after a lost reply, undone if unwanted
-//!    └── client         on an OS thread of its own (ClientRuntime), since it may spin
+//!  Session (owner, one per ZooKeeper session) ── close() ──▶ the server deletes the session and its ephemeral nodes
+//!    ├── monitor task   client state ─▶ watch<LinkState>, reconnect timeout, session identity check
+//!    ├── write actor    every non-idempotent write: pipelined, resolved after a lost reply, undone if abandoned
+//!    └── client         on a dedicated OS thread (ClientRuntime), since it may spin
 //!  Link (cheap clone)   reads, followers, writes; each with a deadline
-//!  Lease, GroupLease    committed probes ─▶ LeaseFlag ("inside the lease", read at the last moment)
+//!  Lease, GroupLease    committed probes ─▶ LeaseFlag (checked immediately before each side effect)
 //! ```
 //!
-//! **Invariant:** every call ends by its deadline, whatever ZooKeeper, the network or the client does.
+//! **Invariant:** every call returns by its deadline, regardless of the behavior of ZooKeeper, the network or the client.
+//! Internal callers that would only retry (followers, log reads, read-backs) wait for a late response while the connection lasts.
 //!
 //! **Invariant:** only [`Session::close`] closes a session; dropping a value never does.
 //!
-//! **Invariant:** no persistent or recursive watches (they die silently at the first reconnect), no lock recipe of the
-//! client (cancelling one leaks a node), and no authority that depends on a watch or on the client's `Expired` state.
+//! **Invariant:** no persistent or recursive watches (they are silently lost at the first reconnect), none of the client's lock
+//! recipes (canceling one leaks a node), and no authority that depends on a watch or on the client's `Expired` state.
 
 mod hosts;
 pub use hosts::{DEFAULT_PORT, Hosts, InvalidHosts, Server};

@@ -1,4 +1,4 @@
-//! ZooKeeper settings that make a server refuse a write each time it is sent.
+//! ZooKeeper settings that cause a server to reject every attempt at a write.
 
 use zookeeper_client as zk;
 
@@ -7,17 +7,17 @@ use crate::Rejection;
 /// ZooKeeper's error code for "ephemeral on a local session", which `zookeeper-client` does not name.
 const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
 
-/// Size in bytes of the smallest request whose failure may be blamed on `jute.maxbuffer`, ZooKeeper's limit on
-/// requests. A lower limit would keep taskd from starting at all.
+/// Size in bytes of the smallest request whose failure may be attributed to `jute.maxbuffer`, ZooKeeper's limit on requests. A
+/// lower limit would keep taskd from starting at all.
 pub(crate) const SUSPECT_BYTES: usize = 4 * 1024;
 
-/// Number of connections in a row that have to break at the same request before the request's size is blamed.
+/// Number of consecutive connections that must break at the same request before the failure is attributed to its size.
 const CLOSINGS: u32 = 3;
 
-/// A ZooKeeper setting that makes a write fail. `Display` writes a clause that says what to change.
+/// A ZooKeeper setting that makes a write fail. `Display` writes a clause that describes what to change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Limit {
-    /// An enforced quota on the path is used up.
+    /// An enforced quota on the path is exhausted.
     #[error(
         "the ZooKeeper quota is exceeded (in zkCli.sh, show it with listquota PATH and raise it with \
          setquota -B BYTES -N NODES PATH)"
@@ -29,7 +29,7 @@ pub enum Limit {
          localSessionsUpgradingEnabled=true or localSessionsEnabled=false on every server)"
     )]
     LocalSession,
-    /// Servers close the connection without an answer, as they do for requests above `jute.maxbuffer`.
+    /// Servers close the connection without a response, as they do for requests above `jute.maxbuffer`.
     #[error(
         "ZooKeeper closes the connection on every request of {bytes} bytes, a size that probably \
          exceeds jute.maxbuffer (raise that limit on every server; the default is 1048575)"
@@ -50,8 +50,8 @@ impl Limit {
         }
     }
 
-    /// Returns the ZooKeeper setting that caused a rejected write, if one did. The setting is recognised by the text in
-    /// [`Rejection::Other`], because a variant of its own would break programs that match [`Rejection`] exhaustively.
+    /// Returns the ZooKeeper setting that caused a rejected write, if one did. The setting is recognized by the text in
+    /// [`Rejection::Other`], because a dedicated variant would break code that matches [`Rejection`] exhaustively.
     pub fn behind(reason: &Rejection) -> Option<Self> {
         let Rejection::Other(said) = reason else { return None };
         let bytes = said.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default();
@@ -59,26 +59,25 @@ impl Limit {
         known.into_iter().find(|limit| limit.to_string() == *said)
     }
 
-    /// Returns a text for `error`. If a ZooKeeper setting has caused it, the text names the setting.
+    /// Returns a message for `error` that names the responsible ZooKeeper setting, if any.
     pub(crate) fn explain(error: &zk::Error) -> String {
         Self::of(error).map_or_else(|| error.to_string(), |limit| limit.to_string())
     }
 }
 
-/// Returns whether the client gave up a connection because nothing arrived. A server closes the connection at a request that is too
-/// large, so silence points to the network instead, for example to a path that drops large packets.
+/// Returns whether the client dropped a connection because it received no data. A server closes the connection on an oversized
+/// request, so a timeout indicates a network problem instead, such as a path that drops large packets.
 pub(crate) fn is_silence(error: &zk::Error) -> bool {
     matches!(error, zk::Error::Custom(_)) && error.to_string().starts_with("no response from connection")
 }
 
-/// Counts the connections that break at the same request. This tells a bad network from a request that is too large for
-/// the servers.
+/// Counts the connections that break at the same request, to distinguish a network failure from an oversized request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClosedConnections(u32);
 
 impl ClosedConnections {
-    /// Counts another connection that broke before the request of `bytes` was answered. Returns the limit to blame once
-    /// [`CLOSINGS`] connections in a row have broken.
+    /// Counts another connection that broke while the request of `bytes` was pending. Returns the suspected limit once
+    /// [`CLOSINGS`] consecutive connections have broken.
     pub(crate) fn count(&mut self, bytes: usize) -> Option<Limit> {
         self.0 += 1;
         (self.0 >= CLOSINGS && bytes >= SUSPECT_BYTES).then_some(Limit::RequestBytes { bytes })

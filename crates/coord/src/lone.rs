@@ -1,7 +1,7 @@
-//! Finds servers that serve alone, although the connect string names several machines.
+//! Detects standalone servers in a connect string that names several machines.
 //!
-//! A ZooKeeper server that was installed and not configured yet has no other members, and accepts every client. Nodes
-//! that reach different ones of such servers would each found a cluster of their own.
+//! A newly installed, unconfigured ZooKeeper server has no other members and accepts every client. Nodes that connect to
+//! different standalone servers would each create a separate cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,18 +12,18 @@ use crate::resolve::srvr;
 use crate::runtime::Host;
 use crate::{ClientRuntime, Server};
 
-/// Time that a server has to accept a connection, and again to answer.
+/// Timeout for connecting to a server, and again for its response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Upper bound on an answer to `srvr`, in bytes.
+/// Upper bound on a response to `srvr`, in bytes.
 const ANSWER_BYTES_MAX: u64 = 4 * 1024;
 
-/// Upper bound on the number of servers that are asked.
+/// Upper bound on the number of servers that are queried.
 const SERVERS_MAX: usize = 16;
 
 impl ClientRuntime {
-    /// Returns those of `servers` that say they have no other members. None if `servers` does not name at least two
-    /// machines, apart from loopback addresses, or if no server says it `within` the given time.
+    /// Returns those of `servers` that report standalone mode. Empty if `servers` does not name at least two machines, apart from
+    /// loopback addresses, or if no server reports it `within` the given time.
     ///
     /// # Cancel safety
     /// Safe.
@@ -35,12 +35,12 @@ impl ClientRuntime {
     }
 }
 
-/// What is known about one server of a connect string.
+/// The result of probing one server of a connect string.
 #[derive(Clone, Debug, Default)]
 struct Answer {
     /// IP addresses of the server; empty if its name cannot be resolved.
     addresses: Vec<IpAddr>,
-    /// True if the server says that it has no other members.
+    /// True if the server reports standalone mode.
     alone: bool,
 }
 
@@ -52,8 +52,8 @@ impl Answer {
     }
 }
 
-/// Returns the servers that serve alone, if the connect string names several machines. Servers that share an address,
-/// and those of this machine alone, may be meant as they are.
+/// Returns the standalone servers, if the connect string names several machines. Servers that share an address, or that are all
+/// on this machine, may be intentionally standalone.
 fn lone(answers: Vec<(Server, Answer)>) -> Vec<Server> {
     let remote = |answer: &Answer| {
         !answer.addresses.is_empty() && !answer.addresses.iter().any(|address| address.is_loopback())
@@ -68,8 +68,7 @@ fn lone(answers: Vec<(Server, Answer)>) -> Vec<Server> {
     answers.into_iter().filter(|(_, answer)| answer.alone).map(|(server, _)| server).collect()
 }
 
-/// Returns whether the server at `address` answers `srvr`, ZooKeeper's command for its state, with the mode of a server that
-/// has no other members.
+/// Returns whether the server at `address` reports standalone mode in response to `srvr`, ZooKeeper's status command.
 pub(crate) fn stands_alone(address: &SocketAddr) -> bool {
     let Some(Ok(response)) = srvr(address, ANSWER_TIMEOUT, ANSWER_BYTES_MAX) else { return false };
     String::from_utf8_lossy(&response).lines().any(|line| line.trim_end() == "Mode: standalone")
@@ -82,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// Each server with its addresses; those that end in `!` serve alone.
+    /// Runs `lone` on servers with the given addresses. Names that end in `!` are standalone.
     fn found(servers: &[(&str, &[&str])]) -> Vec<String> {
         let answers = servers.iter().map(|(name, addresses)| {
             let alone = name.ends_with('!');

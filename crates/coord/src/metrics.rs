@@ -5,7 +5,7 @@ use instruments::{Durations, Registry};
 /// Bounds of the buckets for a call to the coordination service, in seconds.
 const CALL: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];
 
-/// Measurements of sessions with the coordination service. Clones count together, and the default counts for nobody.
+/// Metrics of sessions with the coordination service. Clones share their counters. The default value is not exported.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     pub(crate) lease_probe: Durations,

@@ -22,9 +22,9 @@ pub struct Options {
     pub root: String,
     /// Session timeout to request. The server may change it; `Link::session_timeout` returns the negotiated one.
     pub session_timeout: Duration,
-    /// The ensemble's `tickTime`. ZooKeeper does not tell it to clients, so it has to be configured.
+    /// The ensemble's `tickTime`. ZooKeeper does not report it to clients, so it has to be configured.
     pub tick: Duration,
-    /// Safety margin of a lease: it ends this long before the session could expire. At least one tick plus clock drift.
+    /// Safety margin of a lease: it expires this long before the session could expire. At least one tick plus clock drift.
     pub margin: Duration,
     /// Upper bound on the duration of each ZooKeeper call.
     pub call_deadline: Duration,
@@ -38,7 +38,7 @@ pub struct Options {
     /// Detector that reports session tasks which block a thread; disabled by default. The ZooKeeper client's own
     /// threads are not watched.
     pub stalls: lifecycle::StallDetector,
-    /// Measurements of the session; by default nobody reads them.
+    /// Metrics of the session; not exported by default.
     pub metrics: crate::Metrics,
 }
 
@@ -61,8 +61,8 @@ impl Options {
         }
     }
 
-    /// Returns [`hosts`](Self::hosts) as a connect string for the ZooKeeper client, with IP addresses in a spelling
-    /// that keeps the client from hanging in a busy loop. Host names are left as they are.
+    /// Returns [`hosts`](Self::hosts) as a connect string for the ZooKeeper client, with IP addresses in a notation that keeps
+    /// the client from hanging in a busy loop. Host names are left as they are.
     ///
     /// # Errors
     /// Fails if `hosts` cannot be parsed.
@@ -72,8 +72,8 @@ impl Options {
         Ok(servers.join(",") + path.as_deref().unwrap_or_default())
     }
 
-    /// Returns the time after which the client leaves a silent server, or `None` if the client's default of 0.4 session timeouts
-    /// is shorter.
+    /// Returns the time after which the client disconnects from an unresponsive server, or `None` if the client's default of 0.4
+    /// session timeouts is shorter.
     ///
     /// A reconnection can wait this long twice, because the client may try the failed server again. With the default, no session
     /// timeout would be long enough for a lease to outlast that.
@@ -84,9 +84,9 @@ impl Options {
 
     /// Returns how long a disconnected session with the timeout `granted` tries to reconnect.
     ///
-    /// With T as the session timeout, the client gives up 1.4 T after the server's last response. The attempts end at 1.35 T,
-    /// including the time to notice the loss. That leaves time to wait twice for a failed ZooKeeper leader, before and after the
-    /// election of its successor, and then to resume the session on another server.
+    /// With T as the session timeout, the client abandons the session 1.4 T after the server's last response. The attempts stop
+    /// at 1.35 T, including the time to notice the loss. That leaves time to wait twice for a failed ZooKeeper leader, before and
+    /// after the election of its successor, and then to resume the session on another server.
     pub(crate) fn reconnect_within(&self, granted: Duration) -> Duration {
         let noticed = granted.mul_f64(0.4).min(self.connection_timeout().unwrap_or(Duration::MAX));
         granted.mul_f64(1.35).saturating_sub(noticed)
@@ -170,7 +170,7 @@ pub enum InvalidOptions {
         /// The configured session timeout.
         timeout: Duration,
     },
-    /// The call deadline is zero, so that every call would end before it starts.
+    /// The call deadline is zero, so that every call would time out immediately.
     #[error("the call deadline must be greater than zero: use 2s, for example")]
     NoDeadline,
 }

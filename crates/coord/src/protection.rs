@@ -1,8 +1,8 @@
-//! Who may use the cluster's nodes in ZooKeeper: only clients with its credentials, or everybody.
+//! Access control for the cluster's nodes in ZooKeeper: either only clients with its credentials, or all clients.
 //!
-//! The ACL of `<root>/cluster` decides for the whole cluster. While everybody may change that node, sessions with
-//! credentials create their nodes for everybody too, because other members may not have the credentials yet. Credentials
-//! can therefore be given to the members of a living cluster one by one. [`change_access`] then changes what exists.
+//! The ACL of `<root>/cluster` determines the access for the whole cluster. While that node is world-writable, sessions with
+//! credentials also create open nodes, because other members may not have the credentials yet. Credentials can therefore be
+//! rolled out to a running cluster one member at a time. [`change_access`] then updates the existing nodes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,30 +17,30 @@ use crate::{CallError, CallFailure, Layout, Link, Options};
 /// Upper bound on walks through the tree in [`change_access`]. The second one usually finds nothing to change.
 const WALKS_MAX: usize = 20;
 
-/// Upper bound on calls at a time in [`change_access`]. ZooKeeper writes several changes to its disk at once, and has capacity left for
-/// others.
+/// Upper bound on concurrent calls in [`change_access`]. Lets ZooKeeper batch its disk writes, and leaves capacity for other
+/// clients.
 const CALLS_MAX: usize = 16;
 
 /// Access to the nodes that a node's sessions create if they have credentials. Shared by all of them; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Protection {
-    /// True if the cluster's nodes are open to everybody, as last seen.
+    /// True if the cluster's nodes were open to all clients when last checked.
     open: Arc<AtomicBool>,
     kept_open: bool,
 }
 
 impl Protection {
-    /// Creates nodes for everybody, whatever the rest of the cluster does.
+    /// Always creates open nodes, regardless of the cluster's access.
     pub fn kept_open() -> Self {
         Self { open: Arc::new(AtomicBool::new(true)), kept_open: true }
     }
 
-    /// Returns whether nodes are created for everybody because of [`kept_open`](Self::kept_open).
+    /// Returns whether nodes are created open because of [`kept_open`](Self::kept_open).
     pub fn is_kept_open(&self) -> bool {
         self.kept_open
     }
 
-    /// Returns whether nodes are created for everybody.
+    /// Returns whether new nodes are open to all clients.
     pub fn is_open(&self) -> bool {
         self.kept_open || self.open.load(Ordering::Relaxed)
     }
@@ -65,7 +65,7 @@ impl Access {
     pub(crate) fn of_cluster(found: Result<(Vec<zk::Acl>, zk::Stat), zk::Error>) -> Result<Self, zk::Error> {
         match found {
             Ok((acls, _)) if everybody_may_change(&acls) => Ok(Self::Everybody),
-            // Servers that cannot tell are used as those were by releases that did not ask.
+            // A server that does not implement the call is treated as protected, as in releases that did not read the ACL.
             Ok(_) | Err(zk::Error::NoNode | zk::Error::NoAuth | zk::Error::Unimplemented) => {
                 Ok(Self::Credentials)
             }
@@ -73,7 +73,7 @@ impl Access {
         }
     }
 
-    /// Returns the ACL that gives this access to a node with the ACL `now`. `None` if it has it already.
+    /// Returns the ACL that gives this access to a node with the ACL `now`. `None` if no change is needed.
     fn instead_of(self, now: &[zk::Acl]) -> Option<Vec<zk::Acl>> {
         match self {
             Self::Everybody => {
@@ -93,7 +93,7 @@ fn is_for_everybody(acl: &zk::Acl) -> bool {
     acl.scheme() == "world"
 }
 
-/// Returns whether every client may change a node with the ACL `acls`, or what is below it, or who may.
+/// Returns whether `acls` permit every client to modify the node, its children or its ACL.
 pub(crate) fn everybody_may_change(acls: &[zk::Acl]) -> bool {
     const CHANGING: [zk::Permission; 4] =
         [zk::Permission::WRITE, zk::Permission::CREATE, zk::Permission::DELETE, zk::Permission::ADMIN];
@@ -124,19 +124,19 @@ impl NewNodes {
 /// Progress of [`change_access`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// Number of nodes that were looked at. A node may count several times.
+    /// Number of nodes that were checked. A node may count several times.
     pub seen: u64,
     /// Number of nodes whose ACL was changed.
     pub changed: u64,
 }
 
-/// Reason why the access to the cluster's nodes could not be changed everywhere. A repeated call goes on.
+/// Reason why the access to the cluster's nodes could not be changed everywhere. A repeated call resumes the change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
     /// A call to ZooKeeper failed.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// A node was created with other credentials than this session's.
+    /// A node was created with credentials other than this session's.
     #[error(
         "{path} is protected with different credentials: use the coordination.auth_file that it was \
          created with"
@@ -145,10 +145,10 @@ pub enum AccessError {
         /// Path of the node.
         path: String,
     },
-    /// The access of the whole cluster was changed the other way meanwhile.
+    /// The cluster's access was concurrently changed to the opposite setting.
     #[error("the ACLs of the cluster's data were modified concurrently")]
     Overruled,
-    /// Members go on creating nodes with the former access.
+    /// Members are still creating nodes with the previous access.
     #[error("a member is still creating znodes with the previous ACL, such as {path}")]
     Endless {
         /// Path of such a node.
@@ -156,11 +156,11 @@ pub enum AccessError {
     },
 }
 
-/// Gives `access` to every node of the cluster, the root last: its ACL shows that the others are done. Repeats that until
-/// a walk through the tree finds nothing to change, because members create nodes meanwhile. `<root>/cluster` must have the
-/// access already, so that they create new ones with it.
+/// Gives `access` to every node of the cluster, the root last: its ACL shows that the others are done. Repeats that until a walk
+/// through the tree finds nothing to change, because members create nodes meanwhile. `<root>/cluster` must have the access
+/// already, so that they create new ones with it.
 ///
-/// Makes few calls at a time, because the servers serve others too. Calls `told` after each node.
+/// Limits its concurrency, because the servers have other clients. Calls `told` after each node.
 ///
 /// # Errors
 /// See [`AccessError`].
@@ -174,7 +174,7 @@ pub async fn change_access(
     mut told: impl FnMut(Changed) + Send,
 ) -> Result<Changed, AccessError> {
     let mut done = Changed::default();
-    // Names of the log's segments are never used again, so each needs to be looked at only once.
+    // Segment names are never reused, so each segment needs to be checked only once.
     let mut settled = HashSet::new();
     let segments = format!("{}/", layout.log_dir());
     let mut last = String::new();
@@ -216,8 +216,8 @@ pub async fn change_access(
     Err(AccessError::Endless { path: last })
 }
 
-/// Returns the path of a node of the cluster that everybody may use; `None` if none was found. Looks at the root, which is
-/// protected last, at the nodes that every cluster has, and at the newest segment of the log.
+/// Returns the path of a node of the cluster that is open to all clients; `None` if none was found. Checks the root, which is
+/// protected last, the nodes that every cluster has, and the newest segment of the log.
 ///
 /// # Errors
 /// See [`AccessError`].
@@ -281,7 +281,7 @@ async fn change(link: &Link, path: &str, access: Access) -> Result<Option<(bool,
     }
 }
 
-/// Returns the paths of a node's children. None if the node does not exist.
+/// Returns the paths of a node's children. Empty if the node does not exist.
 async fn children(link: &Link, path: &str) -> Result<Vec<String>, AccessError> {
     match link.children(path).await {
         Ok(names) => Ok(names.into_iter().map(|name| format!("{path}/{name}")).collect()),

@@ -1,13 +1,13 @@
 //! Resolves the names of ZooKeeper servers outside of the ZooKeeper client.
 //!
-//! The client gives one short timeout to a lookup and to all the addresses that it returns. An address that does not
-//! answer, or a name server that is down, uses up that time at every attempt. This module therefore looks names up on
-//! threads of its own, which may take as long as the system's resolver does. A late answer serves the next attempt, and
-//! the last good answer is kept until a newer one replaces it.
+//! The client applies one short timeout to a lookup and all the addresses that it returns. An unresponsive address or name server
+//! consumes that timeout on every attempt. This module therefore resolves names on dedicated threads, which may take as long as
+//! the system's resolver does. A late result is used by the next attempt, and the last successful result is cached until a newer
+//! one replaces it.
 //!
-//! Each address becomes an endpoint of its own. An address that does not answer is left out if other addresses of the
-//! same name do: after a lost connection the client would wait for it longer than a lease lasts. Where all addresses
-//! answer, the name itself is added as the last endpoint, so that a session survives servers that move.
+//! Each address becomes a separate endpoint. An unresponsive address is omitted if other addresses of the same name respond:
+//! after a lost connection, the client would wait for it longer than a lease lasts. If all addresses respond, the name itself is
+//! added as the last endpoint, so that a session survives address changes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
@@ -24,18 +24,18 @@ use crate::{Hosts, Server};
 /// longer are replaced by their addresses.
 const PROMPT_WITHIN: Duration = Duration::from_millis(300);
 
-/// Time that a server has to answer at each of its addresses, if it has several. Silent addresses are left out.
+/// Timeout for connecting to each address of a server that has several. Unresponsive addresses are omitted.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Age at which a running lookup is taken for hanging, so that another one is started.
+/// Age at which a running lookup is considered hung, so that another one is started.
 const LOST_AFTER: Duration = Duration::from_secs(60);
 
-/// Upper bound on concurrent lookups of one name. Needed because a hanging lookup cannot be cancelled.
+/// Upper bound on concurrent lookups of one name. Needed because a hanging lookup cannot be canceled.
 const PENDING_MAX: u32 = 4;
 
 type Names = BTreeMap<Server, Name>;
 
-/// Looks up server names and remembers the last answers.
+/// Resolves server names and caches the last results.
 #[derive(Debug, Default)]
 pub(crate) struct Resolver {
     names: Arc<watch::Sender<Names>>,
@@ -48,10 +48,9 @@ struct Name {
     addresses: Vec<SocketAddr>,
     /// Error of the last lookup, if it found no address.
     failure: Option<String>,
-    /// True if the ZooKeeper client can look up the name by itself, because the last lookup was fast and found a single
-    /// address.
+    /// True if the ZooKeeper client can resolve the name itself, because the last lookup was fast and found a single address.
     client_can_resolve: bool,
-    /// True if a server answered at every address that the last lookup found.
+    /// True if a server responded at every address that the last lookup found.
     all_answer: bool,
     /// Number of finished lookups.
     answers: u64,
@@ -62,8 +61,8 @@ struct Name {
 }
 
 impl Resolver {
-    /// Returns a connect string for the ZooKeeper client. Server names that the client might fail to look up by itself
-    /// are replaced by their addresses.
+    /// Returns a connect string for the ZooKeeper client. Server names that the client might fail to resolve are replaced by
+    /// their addresses.
     ///
     /// # Errors
     /// Fails if no server has an address `within` the given time. Returns the resolver's reason, if there is one.
@@ -80,7 +79,7 @@ impl Resolver {
         };
         let all = |names: &Names| awaited.iter().all(|awaited| answers(names, awaited));
         let mut known = self.names.subscribe();
-        // A timeout is no error: earlier answers are used instead.
+        // A timeout is not an error: cached results are used instead.
         let _ = tokio::time::timeout(PROMPT_WITHIN.min(within), known.wait_for(all)).await;
         if awaited.len() == hosts.servers.len() {
             let found =
@@ -143,7 +142,7 @@ impl Resolver {
                 let all_answer = found.as_ref().is_ok_and(|found| found.len() == count);
                 learn(&names, &asked, found, client_can_resolve, all_answer);
             };
-            // Not joined: a lookup cannot be cancelled and may last as long as the resolver's own timeouts.
+            // Not joined: a lookup cannot be canceled and may last as long as the resolver's own timeouts.
             if let Err(error) = std::thread::Builder::new().name("resolver".into()).spawn(look_up) {
                 learn(&self.names, server, Err(error), false, false);
             }
@@ -176,8 +175,8 @@ fn learn(
     });
 }
 
-/// Returns the addresses at which a server answers, or all of them if none does. A refused connection counts as an
-/// answer, because the server may be about to restart.
+/// Returns the addresses at which a server responds, or all of them if none does. A refused connection counts as a response,
+/// because the server may be about to restart.
 pub(crate) fn answering(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     if addresses.len() < 2 {
         return addresses;
@@ -191,7 +190,7 @@ pub(crate) fn answering(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
             std::thread::Builder::new().name("resolver".into()).spawn_scoped(scope, move || answers(address))
         };
         let tries: Vec<_> = addresses.iter().map(attempt).collect();
-        // If no thread can be started, the address counts as answering.
+        // If no thread can be started, the address counts as responsive.
         tries.into_iter().map(|tried| tried.map_or(true, |tried| tried.join().unwrap_or(false))).collect()
     });
     if !answering.contains(&true) {
@@ -200,7 +199,7 @@ pub(crate) fn answering(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses.into_iter().zip(answering).filter(|(_, answers)| *answers).map(|(address, _)| address).collect()
 }
 
-/// Returns whether the server at `address` closes a connection without an answer to `srvr`, ZooKeeper's command for its state.
+/// Returns whether the server at `address` closes a connection without responding to `srvr`, ZooKeeper's status command.
 pub(crate) fn closes(address: &SocketAddr) -> bool {
     srvr(address, ANSWER_TIMEOUT, 1).is_some_and(|response| match response {
         Ok(bytes) => bytes.is_empty(),
@@ -234,7 +233,7 @@ mod tests {
 
     use super::*;
 
-    /// Looks a name up when the test says what comes out.
+    /// A host whose lookups block until the test supplies a result.
     #[derive(Debug)]
     struct Scripted(Mutex<Receiver<io::Result<Vec<SocketAddr>>>>);
 
@@ -276,9 +275,9 @@ mod tests {
         assert_eq!(given(WITHIN).await.as_deref(), Ok(and_the_name), "the client finds them if they move");
         answers.send(Err(io::Error::other("the name server is down"))).unwrap();
         assert_eq!(given(WITHIN).await.as_deref(), Ok(both));
-        // One that says nothing holds nobody up.
+        // An unresponsive name server does not block the caller.
         assert_eq!(given(WITHIN).await.as_deref(), Ok(both));
-        // Its answer, late, is there for the next try; that one's own comes at once.
+        // The late result is used by the next attempt. The lookup of the final attempt completes immediately.
         answers.send(addresses(&["10.0.0.2:2182"])).unwrap();
         let mut known = resolver.names.subscribe();
         known.wait_for(|known| known.values().next().unwrap().answers == 3).await.unwrap();

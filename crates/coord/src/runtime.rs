@@ -1,10 +1,10 @@
-//! Threads and tokio runtimes of the ZooKeeper client, apart from those of the program.
+//! Threads and tokio runtimes of the ZooKeeper client, separate from those of the daemon.
 //!
-//! The client can spin without ever yielding. This happens at an IP-literal endpoint whose route was removed: `connect`
-//! fails synchronously, the retry delay is zero once the client's deadline has passed, and the deadline is never
-//! polled. The known cases are avoided by passing no literals. On a thread of its own, a spinning client costs one
-//! core, but it delays no timer of the program and does not keep the process from ending. Each session has its own
-//! thread, so that one stuck client does not affect the next.
+//! The client can spin without ever yielding. This happens at an IP-literal endpoint whose route was removed: `connect` fails
+//! synchronously, the retry delay is zero once the client's deadline has passed, and the deadline is never polled. The known
+//! cases are avoided by passing no literals. On a dedicated thread, a spinning client costs one core, but it delays no other
+//! timer and does not prevent the process from exiting. Each session has its own thread, so that one stuck client does not affect
+//! the next.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,33 +21,33 @@ use crate::{Generation, Hosts, Server, lone};
 
 /// Runs the ZooKeeper client's tasks and resolves server names. Simulations provide their own implementation.
 pub trait Host: Debug + Send + Sync {
-    /// Runs `job` to its end in a tokio runtime of its own, so that tasks which the ZooKeeper client has spawned end
-    /// with the job.
+    /// Runs `job` to completion in a dedicated tokio runtime, so that tasks spawned by the ZooKeeper client terminate with the
+    /// job.
     ///
     /// # Errors
     /// Fails if the job cannot be started.
     fn run(&self, job: BoxFuture<'static, ()>) -> io::Result<()>;
 
-    /// Resolves the addresses of `server`. Called on a thread of its own, which the lookup may block.
+    /// Resolves the addresses of `server`. Called on a dedicated thread, which the lookup may block.
     ///
     /// # Errors
-    /// Fails if the name has no address or no name server answers.
+    /// Fails if the name has no address or no name server responds.
     fn look_up(&self, server: &Server) -> io::Result<Vec<SocketAddr>> {
         Ok((server.host.as_str(), server.port).to_socket_addrs()?.collect())
     }
 
-    /// Returns the addresses at which a server answers, or all of them if none does. Called on the same thread as
+    /// Returns the addresses at which a server responds, or all of them if none does. Called on the same thread as
     /// [`look_up`](Self::look_up).
     fn answering(&self, addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         resolve::answering(addresses)
     }
 
-    /// Returns whether `server` accepts connections and closes them without a word. Called on a thread of its own.
+    /// Returns whether `server` accepts connections and closes them without a response. Called on a dedicated thread.
     fn closes(&self, server: &Server) -> bool {
         self.look_up(server).is_ok_and(|addresses| addresses.first().is_some_and(resolve::closes))
     }
 
-    /// Returns whether the server at `address` says that it has no other members. Called on a thread of its own.
+    /// Returns whether the server at `address` reports standalone mode. Called on a dedicated thread.
     fn stands_alone(&self, address: &SocketAddr) -> bool {
         lone::stands_alone(address)
     }
@@ -63,10 +63,10 @@ pub struct ClientRuntime {
 }
 
 impl ClientRuntime {
-    /// Creates a runtime that gives each session an OS thread of its own.
+    /// Creates a runtime that gives each session a dedicated OS thread.
     ///
     /// # Errors
-    /// Never fails at present. The result leaves room for hosts that have to prepare something.
+    /// Currently never fails. The `Result` allows for hosts that need initialization.
     pub fn start() -> io::Result<Arc<Self>> {
         Ok(Self::with_host(Box::new(OsThreads)))
     }
@@ -84,8 +84,8 @@ impl ClientRuntime {
         *self.live.borrow()
     }
 
-    /// Waits until the client tasks of all sessions have ended. Returns `false` if some are still running after
-    /// `within`. They do not delay the exit of the process.
+    /// Waits until the client tasks of all sessions have exited. Returns `false` if some are still running after `within`. They
+    /// do not delay the exit of the process.
     ///
     /// # Cancel safety
     /// Safe: waiting changes nothing.
@@ -94,8 +94,8 @@ impl ClientRuntime {
         tokio::time::timeout(within, live.wait_for(|live| *live == 0)).await.is_ok_and(|ended| ended.is_ok())
     }
 
-    /// Returns a connect string for the ZooKeeper client. Names in `hosts` that the client might fail to look up by
-    /// itself are replaced by their addresses.
+    /// Returns a connect string for the ZooKeeper client. Names in `hosts` that the client might fail to resolve are replaced by
+    /// their addresses.
     ///
     /// # Errors
     /// Fails if no server has an address `within` the given time. Returns the resolver's reason, if there is one.
@@ -107,8 +107,8 @@ impl ClientRuntime {
         self.resolver.connect_string(&self.host, hosts, within).await
     }
 
-    /// Returns whether the only server of `hosts` closes connections without a word, as far as this is known `within` the given
-    /// time. False for an ensemble of several.
+    /// Returns whether the only server of `hosts` is found, `within` the given time, to close connections without a response.
+    /// False for an ensemble of several servers.
     pub(crate) async fn closes(&self, hosts: &Hosts, within: Duration) -> bool {
         let [server] = &hosts.servers[..] else { return false };
         self.probe(server, within, |host, server| host.closes(server)).await == Some(true)
@@ -122,7 +122,7 @@ impl ClientRuntime {
         query: fn(&dyn Host, &Server) -> T,
     ) -> Option<T> {
         let (host, server, (sender, result)) = (Arc::clone(&self.host), server.clone(), oneshot::channel());
-        // Not joined: a name lookup cannot be cancelled.
+        // Not joined: a name lookup cannot be canceled.
         let thread = std::thread::Builder::new().name("zookeeper-probe".into());
         thread.spawn(move || drop(sender.send(query(&*host, &server)))).ok()?;
         tokio::time::timeout(within, result).await.ok()?.ok()
@@ -163,7 +163,7 @@ struct OsThreads;
 impl Host for OsThreads {
     fn run(&self, job: BoxFuture<'static, ()>) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        // Not joined: a stuck client never ends. `shutdown` waits for the others.
+        // Not joined: a stuck client never exits. `shutdown` waits for the others.
         std::thread::Builder::new().name("zookeeper".into()).spawn(move || runtime.block_on(job))?;
         Ok(())
     }

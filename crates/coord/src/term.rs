@@ -24,8 +24,8 @@ impl Fence {
 /// One term of leadership, as seen by the leader itself.
 #[derive(Clone, Debug)]
 pub struct Term {
-    /// Fencing token: a number that grows with each term. Whoever receives a request of the leader refuses it if its
-    /// token is lower than one seen before.
+    /// Fencing token: a number that increases with each term. The recipient of a leader's request rejects it if its token is
+    /// lower than one seen before.
     pub token: FencingToken,
     /// Check to include in each write to ZooKeeper, so that the write fails once this term is over.
     pub fence: Fence,

@@ -13,10 +13,10 @@ use tokio::sync::Notify;
 /// Remaining time that every lease reports while the failpoint [`Bug::NoLease`] disables leases.
 const UNLIMITED: Duration = Duration::from_secs(86_400);
 
-/// Tells whether this process still has the authority that its lease proves, such as leadership. Read the flag
-/// immediately before each effect: a request to another node, a started process.
+/// Indicates whether this process still has the authority that its lease proves, such as leadership. Read the flag immediately
+/// before each side effect, such as sending a request to another node or starting a process.
 ///
-/// The flag turns false by itself unless ZooKeeper keeps confirming the session.
+/// The flag becomes false automatically unless ZooKeeper keeps confirming the session.
 #[derive(Clone)]
 pub struct LeaseFlag {
     shared: Arc<Shared>,
@@ -25,16 +25,16 @@ pub struct LeaseFlag {
 struct Shared {
     /// Time until which authority is proved, in nanoseconds of the clock; 0 if it is not.
     until: AtomicU64,
-    /// Time at which the task that renews the lease last gave a sign of life, in nanoseconds of the clock. The flag
-    /// turns false if none follows within `gap`.
+    /// Time of the last heartbeat of the task that renews the lease, in nanoseconds of the clock. The flag becomes false if no
+    /// heartbeat follows within `gap`.
     beat: AtomicU64,
     gap: Duration,
     dropped: AtomicBool,
     /// Wakes the task that renews the lease.
     wake: Arc<Notify>,
     clock: SharedClock,
-    /// Epoch of the leader's term; `None` if the lease proves something else than leadership. Only used in the event
-    /// history that tests check.
+    /// Epoch of the leader's term; `None` if the lease proves something other than leadership. Only used in the event history
+    /// that tests check.
     epoch: Option<Epoch>,
     failpoints: Failpoints,
 }
@@ -63,7 +63,7 @@ impl LeaseFlag {
         !self.remaining().is_zero()
     }
 
-    /// Time until authority ends if the lease is not renewed; zero if it has ended.
+    /// Time until authority expires unless the lease is renewed; zero if it has expired.
     pub fn remaining(&self) -> Duration {
         let shared = &self.shared;
         if shared.failpoints.injects(Bug::NoLease) {
@@ -78,7 +78,7 @@ impl LeaseFlag {
         until.min(missed).since(shared.clock.now())
     }
 
-    /// Time until which ZooKeeper has confirmed authority; [`Instant::default`] if it never did. May lie in the past.
+    /// Time until which ZooKeeper has confirmed authority; [`Instant::default`] if it never did. May be in the past.
     ///
     /// Meant for timers outside of this process, such as the kernel's. [`holds`](Self::holds) may turn false earlier.
     pub fn proved_until(&self) -> Instant {
@@ -89,10 +89,10 @@ impl LeaseFlag {
         Instant::from_nanos(shared.until.load(Ordering::SeqCst))
     }
 
-    /// Time until [`proved_until`](Self::proved_until), or zero if this process has no authority now. Meant for timers
-    /// that go off even if this process hangs, in the kernel or in another process.
+    /// Time until [`proved_until`](Self::proved_until), or zero if this process has no authority now. Meant for timers that fire
+    /// even if this process hangs, in the kernel or in another process.
     ///
-    /// Longer than [`remaining`](Self::remaining), which also ends when the task that renews the lease hangs.
+    /// Longer than [`remaining`](Self::remaining), which also drops to zero when the task that renews the lease hangs.
     pub fn proved_remaining(&self) -> Duration {
         let shared = &self.shared;
         if shared.failpoints.injects(Bug::NoLease) {
@@ -118,10 +118,10 @@ impl LeaseFlag {
         holds
     }
 
-    /// Ends authority at once and for good, even if ZooKeeper confirms it again later.
+    /// Revokes authority immediately and permanently, even if ZooKeeper confirms it again later.
     pub fn drop_now(&self) {
         let Shared { failpoints, clock, epoch, .. } = &*self.shared;
-        // This also runs in destructors, so it does nothing that could fail without need.
+        // This also runs in destructors, so it avoids unnecessary operations that could fail.
         if !self.shared.dropped.swap(true, Ordering::SeqCst)
             && let Some(epoch) = epoch.filter(|_| failpoints.keeps_history())
         {
@@ -155,8 +155,8 @@ impl LeaseFlag {
         self.shared.until.fetch_max(until.as_nanos(), Ordering::SeqCst);
     }
 
-    /// Records that the task which renews the lease is alive at `now`. If it was silent for too long, authority ends
-    /// until the next renewal, and the length of the silence is returned.
+    /// Records a heartbeat of the task that renews the lease at `now`. If the previous heartbeat is too old, suspends authority
+    /// until the next renewal and returns the time since that heartbeat.
     pub(super) fn beat(&self, now: Instant) -> Option<Duration> {
         let silence = now.since(Instant::from_nanos(self.shared.beat.load(Ordering::SeqCst)));
         let gap = silence > self.shared.gap;

@@ -1,4 +1,4 @@
-//! Leases on several authorities of one session, proved by common probes.
+//! Leases on several authorities of one session, renewed by shared probes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -13,11 +13,11 @@ use super::prober::Prober;
 use super::{LeaseFlag, LeaseState, LeaseTiming};
 use crate::{Link, Op};
 
-/// Renews several leases of one session, each a [`Hold`], with a common write to ZooKeeper per period. This write is
-/// called a probe, and there is none while the group has no holds.
+/// Renews several leases of one session, each a [`Hold`], with one shared write to ZooKeeper per period. This write is called a
+/// probe. No probes are sent while the group has no holds.
 ///
-/// If the authority behind one hold is gone, only that hold ends. When the session ends, all holds do, and new ones
-/// have ended from the start. Dropping the group ends every hold at once.
+/// If the authority behind one hold is lost, only that hold is lost. When the session terminates, all holds are lost, including
+/// those that are added later. Dropping the group revokes every hold immediately.
 #[derive(Debug)]
 pub struct GroupLease {
     group: Arc<Group>,
@@ -32,12 +32,12 @@ pub struct GroupLease {
 pub struct Hold {
     /// True while the lease is valid. Read it immediately before each effect.
     pub flag: LeaseFlag,
-    /// State of the lease, now and as it changes.
+    /// Watch channel for the state of the lease.
     pub states: watch::Receiver<LeaseState>,
 }
 
 impl Drop for Hold {
-    /// Ends the authority at once, because nobody is left who could react to its loss.
+    /// Revokes the authority immediately, because no owner remains to react to its loss.
     fn drop(&mut self) {
         self.flag.drop_now();
     }
@@ -65,9 +65,9 @@ impl GroupLease {
         Self { group, tasks }
     }
 
-    /// Adds a lease to the group. `authority` lists the checks that succeed for as long as ZooKeeper grants the
-    /// authority. `first_proof` is the time at which the write that obtained it was sent. If the group has ended, so
-    /// has the returned hold.
+    /// Adds a lease to the group. `authority` lists the checks that succeed for as long as ZooKeeper grants the authority.
+    /// `first_proof` is the time at which the write that obtained it was sent. If the group has terminated, the returned hold is
+    /// already lost.
     pub fn hold(&self, authority: Vec<Op>, first_proof: Instant) -> Hold {
         self.hold_in(authority, first_proof, None)
     }
@@ -86,16 +86,16 @@ impl GroupLease {
         Hold { flag, states }
     }
 
-    /// Time at which the last successful renewal was sent, now and as it changes; [`Instant::default`] before the
-    /// first. If it is later than some event, the holds of that time were still valid after the event.
+    /// Watches the time at which the last successful renewal was sent; [`Instant::default`] before the first. If that time is
+    /// later than an event, the holds that existed then were still valid after the event.
     pub fn commits(&self) -> watch::Receiver<Instant> {
         self.group.commits.subscribe()
     }
 
-    /// Ends every hold, and the task that renews the leases.
+    /// Revokes every hold and stops the task that renews the leases.
     ///
     /// # Cancel safety
-    /// Safe: the holds and the task end even if the future is dropped.
+    /// Safe: the holds are revoked and the task stops even if the future is dropped.
     pub async fn stop(mut self) {
         self.end();
         while self.tasks.join_next().await.is_some() {}
@@ -108,13 +108,13 @@ impl GroupLease {
 }
 
 impl Drop for GroupLease {
-    /// Ends every hold, because nothing renews the leases any more.
+    /// Revokes every hold, because nothing renews the leases anymore.
     fn drop(&mut self) {
         self.end();
     }
 }
 
-/// Reason that is reported for the end of a lease whose [`Hold`] was dropped.
+/// Reason reported for the loss of a lease whose [`Hold`] was dropped.
 pub(super) const GIVEN_UP: &str = "the lease was released";
 
 /// State that a [`GroupLease`] shares with the task that renews its leases.
@@ -124,7 +124,7 @@ pub(super) struct Group {
     pub(super) timing: LeaseTiming,
     pub(super) clock: SharedClock,
     members: Mutex<Members>,
-    /// Wakes the task that renews the leases, when a hold is added or dropped or the group ends.
+    /// Wakes the task that renews the leases, when a hold is added or dropped or the group terminates.
     pub(super) wake: Arc<Notify>,
     pub(super) commits: watch::Sender<Instant>,
 }
@@ -159,12 +159,11 @@ impl Member {
 pub(super) struct Members {
     list: BTreeMap<u64, Member>,
     next: u64,
-    /// Version of the list, incremented when a lease is added or removed. Tells whether a renewal covers the present
-    /// list.
+    /// Version of the list, incremented when a lease is added or removed. Indicates whether a renewal covers the current list.
     pub(super) change: u64,
     /// Version of the list at which a lease was last added.
     added: u64,
-    /// Reason why the group has ended; `None` while it has not.
+    /// Reason why the group has terminated; `None` while it is active.
     over: Option<String>,
 }
 
@@ -209,7 +208,7 @@ impl Members {
         self.list.values()
     }
 
-    /// Ends all leases, and makes those that are added later end at once.
+    /// Revokes all leases, including those that are added later.
     pub(super) fn end(&mut self, reason: &str) {
         self.over.get_or_insert_with(|| reason.to_owned());
         for (_, member) in std::mem::take(&mut self.list) {
@@ -225,7 +224,7 @@ impl Members {
         }
     }
 
-    /// Ends the lease with the id `owner`.
+    /// Revokes the lease with the ID `owner`.
     pub(super) fn lose(&mut self, owner: u64, reason: &str) {
         if let Some(member) = self.list.remove(&owner) {
             self.change += 1;
@@ -233,8 +232,8 @@ impl Members {
         }
     }
 
-    /// Records that the task which renews the leases is alive. If it was silent for too long, no lease is valid until a
-    /// renewal that is sent after `now` succeeds.
+    /// Records a heartbeat of the task that renews the leases. If the previous heartbeat is too old, no lease is valid until a
+    /// renewal sent after `now` succeeds.
     pub(super) fn beat(&mut self, now: Instant) {
         for member in self.list.values_mut() {
             if let Some(gap) = member.flag.beat(now) {
@@ -273,7 +272,7 @@ impl Members {
         any
     }
 
-    /// Tells the holder of each lease whether it is valid now.
+    /// Publishes the current state of each lease to its holder.
     pub(super) fn show(&self) {
         for member in self.list.values() {
             let state = if member.flag.holds() { LeaseState::Held } else { LeaseState::Lapsed };
@@ -317,7 +316,7 @@ mod tests {
             Self { clock, members: Members::default() }
         }
 
-        /// Taken now.
+        /// Adds a lease that starts at the current time.
         fn take(&mut self, paths: &[&str]) -> (LeaseFlag, watch::Receiver<LeaseState>) {
             let clock: SharedClock = Arc::new(self.clock.clone());
             let flag = LeaseFlag::new(TIMING.gap(), clock, None, Failpoints::none(), Arc::default());

@@ -1,21 +1,22 @@
 //! Leases: authority in ZooKeeper for as long as this process can prove that its session is alive.
 //!
 //! ```text
-//! send instant of the last committed probe ──────── T − margin ────────▶│ authority ends here, on our own timer
+//! send instant of the last committed probe ──────── T − margin ────────▶│ authority expires here, on a local timer
 //!                                                                       │◀── margin ──▶│ earliest expiry on the server
 //! ```
 //!
-//! A probe is a committed `multi` [check every authority node, set the probe node]. Only a commit proves that the
-//! session is alive: a deposed leader still answers `sync`, and a server that is cut off still answers reads. The
-//! checks also notice authority that is gone.
+//! A probe is a committed `multi` [check every authority node, set the probe node]. Only a commit proves that the session is
+//! alive: a deposed leader still responds to `sync`, and a partitioned server still serves reads. The checks also detect lost
+//! authority.
 //!
-//! Probes overlap: each is sent when its time has come, even if the last one is unanswered. Sent one after the other, a
-//! slow answer would delay the next probe, and authority counts from the instant of sending.
+//! Probes overlap: each is sent on schedule, even if the previous one is still pending. Authority counts from the time of
+//! sending, so a slow response must not delay the next probe.
 //!
-//! One probing task proves all [`Hold`]s of a [`GroupLease`] with common probes. A [`Lease`] is a group with a single
-//! hold. Each hold has its own flag, and authority that is gone ends that hold alone.
+//! One task renews all [`Hold`]s of a [`GroupLease`] with shared probes. A [`Lease`] is a group with a single hold. Each hold has
+//! its own flag, and a loss of authority affects only that hold.
 //!
-//! The probe period is min(T/6, tick/2), T being the session timeout: several probes may fail before the lease ends.
+//! The probe period is min(T/6, tick/2), where T is the session timeout, so that several probes may fail before the lease
+//! expires.
 
 mod flag;
 pub use flag::LeaseFlag;
@@ -36,8 +37,7 @@ use crate::{Link, Op};
 /// Difference up to which a granted session timeout counts as the requested one, since servers round to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(1);
 
-/// Part of a lease's safety margin that comes on top of one ZooKeeper tick. Covers clock drift and timers that fire
-/// late.
+/// Part of a lease's safety margin in addition to one ZooKeeper tick. Covers clock drift and late timers.
 const DRIFT: Duration = Duration::from_millis(100);
 
 /// Duration of a lease and the interval of its renewals.
@@ -45,23 +45,23 @@ const DRIFT: Duration = Duration::from_millis(100);
 pub struct LeaseTiming {
     /// The session timeout that the ZooKeeper servers have granted.
     pub timeout: Duration,
-    /// Safety margin: the lease ends this long before the session could expire. One tick plus clock drift.
+    /// Safety margin: the lease expires this long before the session could expire. One tick plus clock drift.
     pub margin: Duration,
     /// Interval between two renewals of the lease.
     pub period: Duration,
 }
 
 impl LeaseTiming {
-    /// Creates the timing with a renewal interval of min(`timeout`/6, `tick`/2), so that several renewals may fail
-    /// before the lease ends.
+    /// Creates the timing with a renewal interval of min(`timeout`/6, `tick`/2), so that several renewals may fail before the
+    /// lease expires.
     pub fn new(timeout: Duration, margin: Duration, tick: Duration) -> Self {
         Self { timeout, margin, period: (timeout / 6).min(tick / 2).max(Duration::from_millis(10)) }
     }
 
     /// Creates the timing for a session whose timeout was requested as `asked`, while the servers granted `granted`.
     ///
-    /// If the servers grant more than requested, that is their minimum, normally two ticks. Their real tick may then be
-    /// longer than `tick` says. So the margin is raised to at least half of `granted`.
+    /// If the servers grant more than requested, that is their minimum, normally two ticks. Their real tick may then be longer
+    /// than `tick`, so the margin is raised to at least half of `granted`.
     pub fn granted(granted: Duration, asked: Duration, margin: Duration, tick: Duration) -> Self {
         let least = if granted > asked + ROUNDING { granted / 2 + DRIFT } else { Duration::ZERO };
         Self::new(granted, margin.max(least), tick)
@@ -72,8 +72,8 @@ impl LeaseTiming {
         self.timeout.saturating_sub(self.margin)
     }
 
-    /// Longest time for which the task that renews the lease may be silent. If it was silent for longer, the process or
-    /// the machine was suspended, and earlier renewals do not count because the clock may have stood still.
+    /// Longest permitted interval between heartbeats of the task that renews the lease. A longer one means that the process or
+    /// the machine was suspended. Earlier renewals then do not count, because the clock may have stopped.
     fn gap(&self) -> Duration {
         self.period + self.term() / 2
     }
@@ -86,9 +86,9 @@ pub enum LeaseState {
     Held,
     /// The lease was not renewed in time, so every effect has to stop. It becomes valid again with the next renewal.
     Lapsed,
-    /// The lease has ended for good.
+    /// The lease is permanently lost.
     Lost {
-        /// The cause, as text for people.
+        /// Human-readable cause.
         reason: String,
     },
 }
@@ -127,15 +127,15 @@ impl Lease {
         self.hold.flag.clone()
     }
 
-    /// State of the lease, now and as it changes.
+    /// Returns a watch channel for the state of the lease.
     pub fn states(&self) -> watch::Receiver<LeaseState> {
         self.hold.states.clone()
     }
 
-    /// Ends the lease at once, and the task that renews it.
+    /// Revokes the lease immediately and stops the task that renews it.
     ///
     /// # Cancel safety
-    /// Safe: the lease and the task end even if the future is dropped.
+    /// Safe: the lease is revoked and the task stops even if the future is dropped.
     pub async fn stop(self) {
         let Lease { hold, group } = self;
         hold.flag.drop_now();
@@ -151,10 +151,10 @@ mod tests {
     fn a_lease_ends_a_tick_before_a_session_that_is_longer_than_asked_for() {
         let seconds = Duration::from_secs_f64;
         let rows = [
-            // Granted as asked: the margin is the configured one.
+            // Granted as requested: the configured margin applies.
             (4.0, 1.9),
             (4.0005, 1.9005),
-            // Less than asked, by the ensemble's maximum.
+            // Less than requested, because of the ensemble's maximum.
             (3.0, 0.9),
             // Two ticks of 2.5 s, of 4.2 s and of 6 s.
             (5.0, 2.4),

@@ -11,8 +11,7 @@ use super::group::{Checks, Group};
 use crate::session::over;
 use crate::{Link, Op, Rejection, WriteError};
 
-/// Upper bound on unanswered renewals. If an answer takes longer than 16 intervals, the renewal is worth nothing by
-/// then.
+/// Upper bound on pending renewals. A response that takes longer than 16 intervals is too late to extend the lease.
 const IN_FLIGHT_MAX: usize = 16;
 
 pub(super) struct Prober {
@@ -25,13 +24,13 @@ pub(super) struct Prober {
 enum ProbeOutcome {
     /// The write was committed, so the leases are extended. Carries the time at which it was sent.
     Proved(Instant),
-    /// The write failed or was not answered in time, so nothing is extended.
+    /// The write failed or timed out, so no lease is extended.
     Unproved,
     /// The node to write to was missing and has been created. The probe has to be repeated.
     Prepared,
-    /// The lease with this id has lost its authority. The text says why.
+    /// The lease with this ID has lost its authority, for the given reason.
     Gone(u64, String),
-    /// The session has ended, and all leases with it. The text says why.
+    /// The session has terminated for the given reason, so all leases are lost.
     Over(String),
 }
 
@@ -46,7 +45,7 @@ impl Prober {
         }
     }
 
-    /// Renews the leases until the group ends. Returns the reason, unless the group was ended by its owner.
+    /// Renews the leases until the group terminates. Returns the reason, unless the group's owner stopped it.
     async fn probe(&self) -> Option<String> {
         let timing = self.group.timing;
         let mut ticks = tokio::time::interval(timing.period);
@@ -78,7 +77,7 @@ impl Prober {
                     }
                 }
                 () = self.group.wake.notified() => {
-                    // A new member is proved at once; a dropped one needs no probe.
+                    // A new member is probed immediately; a dropped one needs no probe.
                     if self.group.members().has_news(probed) {
                         ticks.reset_immediately();
                     }
@@ -100,8 +99,8 @@ impl Prober {
                         ProbeOutcome::Gone(owner, reason) => {
                             let mut members = self.group.members();
                             members.lose(owner, &reason);
-                            // The refused probe proved nothing for the other members either. Send another, unless one
-                            // without the lost member is already on its way.
+                            // The rejected probe did not renew the other members either. Send another, unless one without the
+                            // lost member is already in flight.
                             if members.change != probed {
                                 ticks.reset_immediately();
                             }
@@ -131,7 +130,7 @@ impl Prober {
         let set = Op::Set { path: self.probe_path.clone(), data: Vec::new(), version: None };
         checks.ops.push(set);
         let Checks { ops, owners, .. } = &checks;
-        // A later answer would prove nothing.
+        // A later response could not extend the lease.
         let answer = tokio::time::timeout(self.group.timing.term(), self.link.probe(ops)).await;
         let outcome = match answer {
             Err(_) | Ok(Ok(None) | Err(WriteError::Unknown)) => ProbeOutcome::Unproved,

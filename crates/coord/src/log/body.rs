@@ -1,8 +1,8 @@
 //! Bodies: write-once payloads that are too large for a log segment, stored in parts of one znode each.
 //!
-//! A body is named `<key>-<opening>-<n>-<bytes>`. `opening` is the sequence of its term's opening segment, which no
-//! other term has; `n` counts the bodies of the term; `bytes` is the body's length. So no name is used twice, a list of
-//! names tells the total size, and the collector can tell the leftovers of earlier terms from bodies that are just
+//! A body is named `<key>-<opening>-<n>-<bytes>`. `opening` is the sequence of its term's opening segment, which no other term
+//! has; `n` counts the bodies of the term; `bytes` is the body's length. As a result, names are never reused, the total size can
+//! be computed from a list of names, and the collector can distinguish the orphans of earlier terms from bodies that are still
 //! being written. Creating or deleting a part checks the epoch, and so does the append that refers to a body.
 //!
 //! The cost of a body is proportional to its size: concurrent parts share transactions (`groups`), recent bodies are kept in
@@ -40,8 +40,8 @@ const COLLECTED_PARTS_MAX: usize = 256;
 /// Pause before a failed read is repeated.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Reference to a payload that is stored beside the log because it is too large for a log record. The record contains
-/// this reference instead.
+/// Reference to a payload that is stored outside the log because it is too large for a log record. The record contains this
+/// reference instead.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BodyRef {
     /// Name of the payload, never used twice.
@@ -96,14 +96,14 @@ pub(super) fn bytes_of(parts: &[String]) -> u64 {
 }
 
 impl LogHandle {
-    /// Stores `data` beside the log, as a payload of the record for `key`. It is durable when this returns. If no log
-    /// record refers to it in the end, [`collect_bodies`](Self::collect_bodies) deletes it in a later term.
+    /// Stores `data` outside the log, as a payload of the record for `key`. It is durable when this returns. If no log record
+    /// ever refers to it, [`collect_bodies`](Self::collect_bodies) deletes it in a later term.
     ///
     /// # Errors
     /// See [`BodyError`].
     ///
     /// # Cancel safety
-    /// Safe: parts that were written use up space until [`collect_bodies`](Self::collect_bodies) deletes them.
+    /// Safe: parts that were written occupy space until [`collect_bodies`](Self::collect_bodies) deletes them.
     pub async fn put_body(&self, key: u128, data: Bytes) -> Result<BodyRef, BodyError> {
         self.store_body(key, data, false).await
     }
@@ -166,7 +166,7 @@ impl LogHandle {
         Ok(data)
     }
 
-    /// Deletes a stored payload that no log record refers to any more. Succeeds if it is gone already.
+    /// Deletes a stored payload that no log record refers to anymore. Succeeds if it is already deleted.
     ///
     /// # Errors
     /// See [`BodyError`].
@@ -222,8 +222,8 @@ async fn create_part(shared: &Shared, path: &str, data: Bytes) -> Result<(), Bod
         let written = write(shared, create, &mut route).await?;
         match &written {
             Written::Done => return Ok(()),
-            // The answer was lost or the part exists. No other writer uses this name, so the stored data tells whether
-            // the part was written.
+            // The response was lost or the part exists. No other writer uses this name, so the stored data shows whether the part
+            // was written.
             Written::Lost { .. } | Written::Refused(Why::NodeExists) => match read(shared, path).await? {
                 Some(found) if found == data => return Ok(()),
                 Some(_) => return Err(BodyError::Corrupt(path.to_owned())),
@@ -271,11 +271,11 @@ enum Route {
 
 enum Written {
     Done,
-    /// The answer was lost. With `silence`, the connection timed out and was not closed by the server.
+    /// The response was lost. With `silence`, the connection timed out and was not closed by the server.
     Lost {
         silence: bool,
     },
-    /// ZooKeeper refused the write for another reason than a new term of leadership.
+    /// ZooKeeper rejected the write for a reason other than a new leadership term.
     Refused(Why),
 }
 

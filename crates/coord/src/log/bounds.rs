@@ -39,14 +39,14 @@ pub(super) fn quota_bytes_min(options: &LogOptions) -> u64 {
     live.div_ceil(QUOTA_MARGIN.1).saturating_mul(QUOTA_MARGIN.0).saturating_add(cleaning)
 }
 
-/// Present size of a log.
+/// Current size of a log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     pub(super) bytes: u64,
     pub(super) segments: u64,
 }
 
-/// Size limits of a log that apply at present.
+/// Size limits that currently apply to a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     /// Bytes available for new tasks.
@@ -62,8 +62,8 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// Computes the limits for a log of the present `size`. `segment_bytes` is the longest segment that ZooKeeper is
-    /// thought to accept.
+    /// Computes the limits for a log of the current `size`. `segment_bytes` is the longest segment that ZooKeeper is assumed to
+    /// accept.
     pub(super) fn new(options: &LogOptions, quota: Option<Quota>, size: Size, segment_bytes: usize) -> Self {
         let quota = quota.unwrap_or_default();
         let least = SEGMENT_BYTES_LEAST.min(options.segment_bytes_max);

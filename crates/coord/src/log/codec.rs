@@ -105,7 +105,7 @@ impl Encoder {
     }
 
     pub(super) fn push(&mut self, key: u128, revision: u64, body: Option<&[u8]>) {
-        // What `Wire` encodes to. A segment has hundreds of records, and this takes a fraction of the time.
+        // Equivalent to serializing `Wire`, but several times faster. A segment has hundreds of records.
         let buffer = &mut self.buffer;
         buffer.reserve(record_bytes(revision, body.map(<[u8]>::len)));
         buffer.extend_from_slice(b"\x83\xa3key\xc4\x10");

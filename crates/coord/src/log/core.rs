@@ -1,4 +1,4 @@
-//! Decisions of the log's writer, without IO: what the next segment contains, which appends are confirmed, and which
+//! The log writer's state machine, without I/O. Determines what the next segment contains, which appends are confirmed, and which
 //! segments are in doubt.
 //!
 //! ```text
@@ -39,34 +39,33 @@ pub(super) struct Sealed {
     pub(super) deletes: Range<u64>,
 }
 
-/// ZooKeeper's answer to the write of a segment.
+/// ZooKeeper's response to the write of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Committed,
     /// Another leader has been elected, so the segment was not written.
     Deposed,
-    /// It is not clear whether the segment is in the log, because the answer was lost or a check failed. The log has to
-    /// be read to find out. `maybe` is true if this attempt may have written the segment.
+    /// The segment may or may not be in the log, because the response was lost or a check failed. The log has to be read to find
+    /// out. `maybe` is true if this attempt may have written the segment.
     Doubtful {
         maybe: bool,
     },
 }
 
-/// Number of successful writes after which longer segments are tried again, once ZooKeeper has refused a long one.
-/// Starts at the first value and doubles at each refusal, up to the second value.
+/// Number of successful writes after which longer segments are tried again, once ZooKeeper has rejected a long one. Starts at the
+/// first value and doubles at each rejection, up to the second value.
 pub(super) const REGROW: (u32, u32) = (64, 1 << 20);
 
-/// What the log's writer has to do next.
+/// The next action of the log's writer.
 #[derive(Debug)]
 pub(super) enum Take {
     Send(Sealed),
-    /// Wait briefly, so that more changes fit into the next segment, then ask again.
+    /// Wait briefly, so that more changes fit into the next segment, then poll again.
     Linger,
     Nothing,
 }
 
-/// Results of finished [`append`](Core::append) calls in the order of the calls, each with the ticket that leads to the
-/// caller.
+/// Results of finished [`append`](Core::append) calls in the order of the calls, each with the ticket that identifies the caller.
 pub(super) type Done<T> = Vec<(T, Result<(), CommitError>)>;
 
 #[derive(Debug)]
@@ -91,7 +90,7 @@ struct Flight<T> {
     /// moved here from old segments follow.
     tickets: Vec<(T, usize)>,
     stage: Stage,
-    /// True if the segment may have been written by an earlier attempt whose answer was lost.
+    /// True if the segment may have been written by an earlier attempt whose response was lost.
     maybe: bool,
 }
 
@@ -107,16 +106,16 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Core<T> {
     options: LogOptions,
-    /// Size limits that apply at present: those in `options`, or lower ones under a ZooKeeper quota.
+    /// Size limits that currently apply: those in `options`, or lower ones under a ZooKeeper quota.
     bounds: Bounds,
     quota: Option<Quota>,
     /// The disk from which `quota` results, if the service is a keeper.
     disk: Option<KeeperDisk>,
-    /// Length in bytes of the longest segment that ZooKeeper is thought to accept. Reduced when long segments fail.
+    /// Length in bytes of the longest segment that ZooKeeper is assumed to accept. Reduced when long segments fail.
     segment_bytes: usize,
     /// Number of successful writes until longer segments are tried again, and the value at which this countdown starts.
     regrow: (u32, u32),
-    /// ZooKeeper setting that makes it refuse the next segment; `None` while it accepts segments.
+    /// ZooKeeper setting that makes it reject the next segment; `None` while it accepts segments.
     refused: Option<Limit>,
     epoch: u64,
     writer: u64,
@@ -155,14 +154,13 @@ impl<T> Core<T> {
         }
     }
 
-    /// Returns the present state of every key that was not deleted, ordered by key.
+    /// Returns the current state of every key that was not deleted, ordered by key.
     pub(super) fn live(&self) -> Vec<Live> {
         let live = self.index.live();
         live.map(|(key, revision, body)| Live { key, revision, body: body.clone() }).collect()
     }
 
-    /// Queues changes that are written together or not at all. `ticket` leads to the caller, who gets the result once
-    /// it is known.
+    /// Queues changes that are written atomically. `ticket` identifies the caller that receives the result.
     pub(super) fn append(&mut self, changes: Vec<Change>, ticket: T) -> Result<(), AppendRefused> {
         if self.state != State::Open {
             return Err(AppendRefused::Stopped);
@@ -200,7 +198,7 @@ impl<T> Core<T> {
             return Take::Send(waiting.sealed.clone());
         }
         if self.queue.is_empty() {
-            // One place is kept free for the next append.
+            // One slot is reserved for the next append.
             let room = self.flight.is_empty() || self.flight.len() + 1 < self.options.in_flight;
             return if room && self.state == State::Open && self.needs_cleaning() {
                 self.seal()
@@ -269,7 +267,8 @@ impl<T> Core<T> {
         Take::Send(sealed)
     }
 
-    /// Processes ZooKeeper's answer to the segment at position `sequence`. Returns the results that are known by it.
+    /// Processes ZooKeeper's response for the segment at position `sequence`. Returns the results of the appends that it
+    /// resolves.
     pub(super) fn answered(&mut self, sequence: u64, answer: Answer) -> Done<T> {
         let Some(flight) = self.flight.iter_mut().find(|flight| flight.sealed.sequence == sequence) else {
             return Vec::new();
@@ -286,13 +285,13 @@ impl<T> Core<T> {
                 flight.maybe |= maybe;
                 Vec::new()
             }
-            // The fence refuses all later segments, too.
+            // The fence also rejects all later segments.
             Answer::Deposed => self.end(CommitError::Deposed, sequence),
         }
     }
 
-    /// Counts a successful write, and allows longer segments again after enough of them. The earlier failure may have
-    /// had another cause than the length.
+    /// Counts a successful write, and allows longer segments again after enough of them. The earlier failure may have had a cause
+    /// other than the length.
     fn regrow(&mut self) {
         if self.segment_bytes < self.options.segment_bytes_max {
             self.regrow.0 = self.regrow.0.saturating_sub(1);
@@ -313,8 +312,8 @@ impl<T> Core<T> {
         done
     }
 
-    /// Returns all unconfirmed segments in order, if it is unclear whether some of them were written. `None` if it is
-    /// clear, or if an answer is still to come.
+    /// Returns all unconfirmed segments in order, if the outcome of any is in doubt. `None` if none is in doubt, or if a response
+    /// is still pending.
     pub(super) fn doubtful(&self) -> Option<Vec<Sealed>> {
         let doubt = self.flight.iter().any(|flight| flight.stage == Stage::Doubtful);
         (doubt && self.sent() == 0).then(|| self.flight.iter().map(|flight| flight.sealed.clone()).collect())
@@ -332,7 +331,7 @@ impl<T> Core<T> {
         self.confirm()
     }
 
-    /// Ends the log because of `failure`. Returns the result for each waiting caller: [`CommitError::Unknown`] if the
+    /// Terminates the log because of `failure`. Returns the result for each waiting caller: [`CommitError::Unknown`] if the
     /// changes may have been written.
     pub(super) fn fail(&mut self, failure: &LogFailure) -> Done<T> {
         let unwritten =
@@ -340,12 +339,12 @@ impl<T> Core<T> {
         self.end(unwritten, u64::MAX)
     }
 
-    /// Ends the log because its shutdown took too long. Returns the result for each waiting caller.
+    /// Terminates the log because its shutdown took too long. Returns the result for each waiting caller.
     pub(super) fn give_up(&mut self) -> Done<T> {
         self.end(CommitError::Stopped, u64::MAX)
     }
 
-    /// Ends the log and returns the result for each waiting caller. ZooKeeper has refused the segments from position
+    /// Terminates the log and returns the result for each waiting caller. ZooKeeper has rejected the segments from position
     /// `refused_from` on, so their changes are known not to be written.
     fn end(&mut self, unwritten: CommitError, refused_from: u64) -> Done<T> {
         self.state = State::Failed;
@@ -361,7 +360,7 @@ impl<T> Core<T> {
         done
     }
 
-    /// Refuses further changes. Those in the queue are still written.
+    /// Rejects further changes. Queued changes are still written.
     pub(super) fn stop(&mut self) {
         if self.state == State::Open {
             self.state = State::Stopping;
@@ -383,7 +382,7 @@ impl<T> Core<T> {
         (self.flight.len(), self.queue.len())
     }
 
-    /// Returns whether there are changes to send while no answer is outstanding.
+    /// Returns whether there are changes to send while no response is outstanding.
     pub(super) fn waits(&self) -> bool {
         let unsent =
             self.flight.iter().any(|flight| flight.stage == Stage::Waiting) || !self.queue.is_empty();
@@ -440,13 +439,12 @@ impl<T> Core<T> {
         self.bounds = Bounds::new(&self.options, self.quota, size, self.segment_bytes);
     }
 
-    /// Records that ZooKeeper refuses the next segment because of a setting, and will go on to do so until the setting
-    /// is changed.
+    /// Records that a ZooKeeper setting causes the next segment to be rejected until the setting is changed.
     pub(super) fn refused(&mut self, limit: Limit) {
         self.refused = Some(limit);
     }
 
-    /// Number of bytes that new tasks may use; 0 while ZooKeeper refuses writes.
+    /// Number of bytes that new tasks may use; 0 while ZooKeeper rejects writes.
     pub(super) fn room(&self) -> u64 {
         if self.refused.is_some() || self.index.segments() >= self.bounds.segments_max {
             return 0;
@@ -467,7 +465,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// Present size of the log and its limits.
+    /// Current size and limits of the log.
     pub(super) fn stats(&self) -> LogStats {
         LogStats {
             bytes: self.used_bytes() - self.queue_bytes as u64,

@@ -1,5 +1,5 @@
-//! The writer task: sends the segments that the core seals, reports the answers to it, and looks up segments whose
-//! answer was lost.
+//! The writer task: sends the segments that the core seals, passes the responses to the core, and looks up segments whose
+//! response was lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +100,7 @@ pub(super) async fn run(shared: Arc<Shared>, linger: Duration) {
 /// Reads ZooKeeper's quota or the limits of a keeper's disk at intervals, and adapts the log's size limits. Never returns.
 async fn follow_quota(shared: &Shared) {
     loop {
-        // If the limits cannot be read, the last known ones stay in force.
+        // If the limits cannot be read, the last known ones remain in effect.
         let mut interval = DISK_EVERY;
         match quota::read_disk(&*shared.store).await {
             Ok(Some((quota, disk))) => shared.core().quota(Some(quota), Some(disk)),
@@ -116,7 +116,7 @@ async fn follow_quota(shared: &Shared) {
     }
 }
 
-/// Guard that makes the log fail if its writer task panics, so that no caller waits for ever.
+/// Guard that makes the log fail if its writer task panics, so that no caller waits forever.
 struct Alive(Arc<Shared>);
 
 impl Drop for Alive {
@@ -156,8 +156,8 @@ fn answered(shared: &Shared, sequence: u64, result: Result<(), Refusal>, refusal
         Err(Refusal::Unanswered) => Answer::Doubtful { maybe: true },
         Err(Refusal::Ended) => return shared.fail(LogFailure::SessionEnded),
         Err(Refusal::Rejected { step: FENCE, why: Why::BadVersion | Why::NoNode }) => Answer::Deposed,
-        // Either the previous segment was lost on the way, or this one was written and its answer lost. A look-up
-        // tells.
+        // Either the previous segment was lost in transit, or this one was written and its response was lost. A lookup determines
+        // which.
         Err(Refusal::Rejected { step: CHAIN, why: Why::NoNode })
         | Err(Refusal::Rejected { step: CREATE, why: Why::NodeExists }) => Answer::Doubtful { maybe: false },
         Err(Refusal::Rejected { why: Why::Limit(limit), .. }) => {
@@ -212,7 +212,7 @@ async fn resolve(shared: &Shared, doubtful: &[Sealed], refusals: &mut Refusals) 
     }
 }
 
-/// Reacts to a segment that seems too long for ZooKeeper: makes segments smaller, or pauses if that is not possible.
+/// Handles a segment that appears too long for ZooKeeper: reduces the segment size, or pauses if that is not possible.
 fn too_large(shared: &Shared, limit: Limit, refusals: &mut Refusals) {
     if shared.core().halve() {
         tracing::warn!("reducing the task log segment size: {limit}");
@@ -230,8 +230,8 @@ enum Found {
     Impossible(String),
 }
 
-/// Reads the log to find out which of the `doubtful` segments were written. Must use the session that sent them,
-/// because only there a `sync` guarantees that its own writes are visible.
+/// Reads the log to find out which of the `doubtful` segments were written. Must use the session that sent them, because `sync`
+/// guarantees the visibility of pending writes only within their session.
 async fn look_up(shared: &Shared, doubtful: &[Sealed]) -> Result<Found, ReadError> {
     let (store, names) = (&shared.store, &shared.names);
     let Some(first) = doubtful.first() else { return Ok(Found::Landed(0)) };

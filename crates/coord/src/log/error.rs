@@ -13,13 +13,13 @@ pub enum OpenError {
     /// Another leader has been elected, so this node must not write.
     #[error("a newer term has started since this leader was elected")]
     Deposed,
-    /// The lease on leadership ended before the log was open.
+    /// The leadership lease was lost before the log was open.
     #[error("the term was abandoned before the task log was opened")]
     LeaseOver,
-    /// The ZooKeeper session of the log has ended.
+    /// The ZooKeeper session of the log has terminated.
     #[error("the data session was lost while opening the task log")]
     SessionEnded,
-    /// The stored log is damaged. The message says how, and what to do.
+    /// The stored log is corrupt. The message describes the damage and how to recover.
     #[error(
         "the task log at {path} is corrupt: {why}; nothing was changed. Restore the ensemble from a \
          backup, or, to discard all tasks, stop every node and delete {path}"
@@ -30,7 +30,7 @@ pub enum OpenError {
         /// The damage that was found.
         why: String,
     },
-    /// The coordination service refused a request and would refuse it again.
+    /// The coordination service rejected a request, and a retry would not help.
     #[error("the coordination service rejected the request to open the task log at {path}: {why}")]
     Refused {
         /// Path of the log.
@@ -54,12 +54,12 @@ pub enum OpenError {
 /// Reason why changes were not accepted. None of them was or will be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendRefused {
-    /// The log has used up its budget in bytes.
+    /// The log has exhausted its byte budget.
     #[error(
         "the task log is full: {used_bytes} of {budget_bytes} bytes; finish or cancel tasks, or raise the budget"
     )]
     Full {
-        /// Bytes used at present by the log, large payloads and queued changes.
+        /// Bytes currently used by the log, large payloads and queued changes.
         used_bytes: u64,
         /// The budget in bytes.
         budget_bytes: u64,
@@ -78,7 +78,7 @@ pub enum AppendRefused {
         /// Maximum length in bytes.
         bytes_max: usize,
     },
-    /// The log is stopping or has failed; [`LogHandle::failure`](super::LogHandle::failure) tells which.
+    /// The log is stopping or has failed; [`LogHandle::failure`](super::LogHandle::failure) reports which.
     #[error("the task log no longer accepts changes")]
     Stopped,
 }
@@ -92,21 +92,21 @@ pub enum CommitError {
     /// The changes were not written and never will be, because the log stopped or failed first.
     #[error("the change was not written because the task log was stopped")]
     Stopped,
-    /// The changes may have been written, or may still be. Nobody knows before the log is opened again.
+    /// The changes may have been written, or may still be. The outcome is unknown until the log is reopened.
     #[error("the outcome of the write is unknown")]
     Unknown,
 }
 
-/// Reason why the log ended although it was not stopped.
+/// Reason why the log terminated without being stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogFailure {
     /// Another leader has been elected.
     #[error("a newer term has started")]
     Deposed,
-    /// The lease on leadership ended while changes were waiting to be written.
+    /// The leadership lease was lost while changes were waiting to be written.
     #[error("the term was abandoned")]
     LeaseOver,
-    /// The ZooKeeper session of the log has ended.
+    /// The ZooKeeper session of the log has terminated.
     #[error("the data session was lost")]
     SessionEnded,
     /// The stored log is damaged, or differs from what this process has written.
@@ -114,7 +114,7 @@ pub enum LogFailure {
     Corrupt(String),
 }
 
-/// Reason why the log could not be stopped in an orderly way.
+/// Reason why the log could not be stopped gracefully.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopError {
     /// ZooKeeper did not confirm all changes in time. Their [`Commit`](super::Commit)s fail as well.
@@ -135,14 +135,14 @@ pub enum StopError {
 /// Reason why a large payload could not be stored, read or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    /// The log has used up its budget in bytes.
+    /// The log has exhausted its byte budget.
     #[error(
         "no space for a payload of {bytes} bytes: the task log uses {used_bytes} of {budget_bytes} bytes"
     )]
     Full {
         /// Size of the payload in bytes.
         bytes: u64,
-        /// Bytes used at present by the log, large payloads and queued changes.
+        /// Bytes currently used by the log, large payloads and queued changes.
         used_bytes: u64,
         /// The budget in bytes.
         budget_bytes: u64,
@@ -164,7 +164,7 @@ pub enum BodyError {
     /// Another leader has been elected.
     #[error("a newer term has started")]
     Deposed,
-    /// The ZooKeeper session of the log has ended.
+    /// The ZooKeeper session of the log has terminated.
     #[error("the data session was lost")]
     SessionEnded,
     /// The operation did not finish in time. Parts that it has written are deleted later.
@@ -173,7 +173,7 @@ pub enum BodyError {
     /// A ZooKeeper setting makes the write fail.
     #[error(transparent)]
     Limit(Limit),
-    /// ZooKeeper refused the request, and a retry would not help.
+    /// ZooKeeper rejected the request, and a retry would not help.
     #[error("rejected by the coordination service: {0}")]
     Refused(String),
 }

@@ -1,7 +1,7 @@
 //! Reads the log: all of it, or what was added since the last read.
 //!
-//! A standby node reads the log while the present leader still writes it. The result may be incomplete, so it is only a
-//! head start: like any replay, it counts once the new term has committed a segment behind it ([`TaskLog::open`]).
+//! A standby node reads the log while the current leader still writes it. The result may be incomplete, so it is only a prefetch:
+//! like any replay, it becomes authoritative once the new term has committed a segment after it ([`TaskLog::open`]).
 //!
 //! [`TaskLog::open`]: super::TaskLog::open
 
@@ -40,7 +40,7 @@ pub struct LogFollower {
     progress: Progress,
 }
 
-/// Fingerprint of a segment. If the segment at the same position has another one later, the log was replaced.
+/// Fingerprint of a segment. If the fingerprint at a position changes, the log was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     header: Header,
@@ -90,12 +90,11 @@ impl LogFollower {
         self
     }
 
-    /// Reads the whole log below the root of `layout`, while another node may be writing it. Returns the follower and
-    /// the present state of each key.
+    /// Reads the whole log below the root of `layout`, while another node may be writing it. Returns the follower and the current
+    /// state of each key.
     ///
     /// # Errors
-    /// Fails if the log cannot be read, or old segments are deleted faster than they can be read. A later attempt may
-    /// succeed.
+    /// Fails if the log cannot be read, or old segments are deleted faster than they can be read. A later attempt may succeed.
     ///
     /// # Cancel safety
     /// Safe.
@@ -111,7 +110,7 @@ impl LogFollower {
     /// Reads the segments that were added since the last read, and returns their number.
     ///
     /// # Errors
-    /// After an error, this follower is useless: start again with [`read`](Self::read).
+    /// After an error, this follower is unusable; start again with [`read`](Self::read).
     ///
     /// # Cancel safety
     /// Safe: segments that were read are kept.
@@ -122,7 +121,7 @@ impl LogFollower {
     pub(super) async fn follow_on(&mut self, store: &dyn Store) -> Result<usize, FollowFailure> {
         let mut count = 0;
         loop {
-            // Tries the next segment by its name, because listing all names would cost more than reading the news.
+            // Requests the next segment by name, because listing all names would cost more than reading the new segments.
             let sequence = self.index.next();
             let path = names::segment(&self.log, sequence);
             let Some(node) = store.get(&path).await.map_err(FollowFailure::Read)? else { return Ok(count) };
@@ -134,7 +133,7 @@ impl LogFollower {
         }
     }
 
-    /// Returns the keys that have changed since the last call, with their present state.
+    /// Returns the keys that have changed since the last call, with their current state.
     pub fn take_changed(&mut self) -> Vec<Changed> {
         let changed = std::mem::take(&mut self.changed);
         states(&self.index, changed)
@@ -202,7 +201,7 @@ impl LogFollower {
             })
             .buffered(READ_AT_A_TIME);
         while let Some((sequence, node)) = reads.try_next().await? {
-            // The previous leader may go on cleaning until it learns of this term.
+            // The previous leader may continue to compact the log until it detects this term.
             let Some(node) = node else { return Err(FollowFailure::Moved) };
             self.take(sequence, node.data)?;
             // Reads may complete as fast as they are processed. Without a yield, thousands of segments would be
@@ -225,7 +224,7 @@ impl LogFollower {
             let key = record.key;
             let before = self.index.state(key).map(|(revision, _)| revision);
             let revision = record.revision;
-            // A record that the cleaner has moved is no change.
+            // A record that the cleaner has moved does not count as a change.
             if self.index.apply(record) && before != Some(revision) {
                 self.changed.insert(key);
             }
@@ -237,7 +236,7 @@ impl LogFollower {
     }
 }
 
-/// Returns the present state of each key, with `None` for deleted ones.
+/// Returns the current state of each key, with `None` for deleted ones.
 pub(super) fn states(index: &Index, keys: BTreeSet<u128>) -> Vec<Changed> {
     let state = |key| index.state(key).map(|(revision, body)| (revision, body.clone()));
     keys.into_iter().map(|key| Changed { key, state: state(key) }).collect()

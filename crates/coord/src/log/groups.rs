@@ -1,6 +1,6 @@
 //! Group commit for the parts of bodies: concurrent creations and deletions share one fenced transaction.
 //!
-//! A group is only an optimization. If it fails, each caller finds out what happened to its own part and repeats the step alone.
+//! A group is only an optimization. If it fails, each caller determines the outcome for its own part and repeats the step alone.
 
 use std::sync::Arc;
 

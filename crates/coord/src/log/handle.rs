@@ -76,7 +76,7 @@ impl Shared {
         self.core.lock()
     }
 
-    /// Tells each caller of [`LogHandle::append`] its result.
+    /// Sends each caller of [`LogHandle::append`] its result.
     pub(super) fn tell(done: Done<Ticket>) {
         for (ticket, result) in done {
             // The appender may have dropped its `Commit`.
@@ -84,7 +84,7 @@ impl Shared {
         }
     }
 
-    /// Ends the log with `failure`, unless it has ended before.
+    /// Terminates the log with `failure`, unless it has already terminated.
     pub(super) fn fail(&self, failure: LogFailure) {
         let done = self.core().fail(&failure);
         self.failure.send_if_modified(|known| {
@@ -106,14 +106,13 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Queues `changes` to be written together, after those of all earlier calls. Returns at once. The returned
-    /// [`Commit`] resolves when the changes are durable.
+    /// Queues `changes` to be written together, after those of all earlier calls. Returns immediately. The returned [`Commit`]
+    /// resolves when the changes are durable.
     ///
-    /// Each change of a key needs a higher revision than the one before; a change with a lower one is skipped. If any
-    /// change is `urgent`, all of them may exceed the budget.
+    /// Each change of a key needs a higher revision than the one before; a change with a lower one is skipped. If any change is
+    /// `urgent`, all of them may exceed the budget.
     ///
-    /// An empty list writes nothing new. Its commit proves that all earlier changes are durable and that this node
-    /// still leads.
+    /// An empty list writes nothing new. Its commit proves that all earlier changes are durable and that this node still leads.
     ///
     /// # Errors
     /// See [`AppendRefused`]. None of the changes was accepted.
@@ -124,7 +123,7 @@ impl LogHandle {
         Ok(Commit(told))
     }
 
-    /// Number of bytes that new tasks may use; 0 while ZooKeeper refuses writes.
+    /// Number of bytes that new tasks may use; 0 while ZooKeeper rejects writes.
     pub fn room(&self) -> u64 {
         self.shared.core().room()
     }
@@ -134,13 +133,12 @@ impl LogHandle {
         self.shared.core().limiting_disk().cloned()
     }
 
-    /// Present size of the log and its limits.
+    /// Current size and limits of the log.
     pub fn stats(&self) -> LogStats {
         self.shared.core().stats()
     }
 
-    /// Reason why the log has ended although it was not stopped; `None` until that happens. Nothing is written
-    /// afterwards.
+    /// Watches the reason why the log terminated without being stopped; `None` until that happens. Nothing is written afterward.
     pub fn failure(&self) -> watch::Receiver<Option<LogFailure>> {
         self.shared.failure.subscribe()
     }
@@ -152,8 +150,8 @@ impl fmt::Debug for LogHandle {
     }
 }
 
-/// Result of one [`LogHandle::append`]. Resolves when the changes are durable, or have failed. After some failures,
-/// nobody can tell whether they were written.
+/// Result of one [`LogHandle::append`]. Resolves when the changes are durable, or have failed. After some failures, it is unknown
+/// whether they were written.
 ///
 /// Commits resolve in the order of the calls. Dropping a commit does not withdraw the changes.
 #[derive(Debug)]

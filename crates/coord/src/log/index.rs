@@ -1,7 +1,7 @@
-//! Index of the log: the present state of each key, and the segments that exist.
+//! Index of the log: the current state of each key, and the segments that exist.
 //!
-//! A change is indexed when its segment is *sealed*, not when it is committed. Each segment checks its predecessor, so
-//! segments commit in order or not at all: when a later segment commits, everything that it relies on is in place.
+//! A change is indexed when its segment is *sealed*, not when it is committed. Each segment checks its predecessor, so segments
+//! commit in order or not at all: when a later segment commits, everything that it relies on is in place.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,8 +22,8 @@ struct Entry {
     revision: u64,
     /// Position of the newest segment that contains this state.
     segment: u64,
-    /// The encoded state; `None` if the key was deleted. A deletion is remembered for as long as an old segment may
-    /// contain a state of the key.
+    /// The encoded state; `None` if the key was deleted. A deletion is retained for as long as an old segment may contain a state
+    /// of the key.
     body: Option<Bytes>,
 }
 
@@ -42,7 +42,7 @@ struct Segment {
     keys: Vec<u128>,
 }
 
-/// Present state of each key, and the position of the segment that contains it.
+/// Current state of each key, and the position of the segment that contains it.
 #[derive(Debug)]
 pub(super) struct Index {
     entries: KeyMap<Entry>,
@@ -93,7 +93,7 @@ impl Index {
         self.segments.len() as u64
     }
 
-    /// Returns the present states, ordered by key.
+    /// Returns the current states, ordered by key.
     pub(super) fn live(&self) -> impl Iterator<Item = (u128, u64, &Bytes)> {
         self.entries.iter().filter_map(|(key, entry)| Some((key, entry.revision, entry.body.as_ref()?)))
     }
@@ -118,9 +118,8 @@ impl Index {
         debug_assert!(aborted.is_none_or(|segment| segment.bytes == 0 && segment.keys.is_empty()));
     }
 
-    /// Removes the segments before position `oldest`, which have been deleted in ZooKeeper. Returns `false` if one of
-    /// them has the present state of a key: the log must have been replaced, because its writer deletes outdated
-    /// segments only.
+    /// Removes the segments before position `oldest`, which have been deleted in ZooKeeper. Returns `false` if one of them
+    /// contains the current state of a key: the log must have been replaced, because its writer deletes outdated segments only.
     pub(super) fn forget_before(&mut self, oldest: u64) -> bool {
         while self.oldest < oldest {
             let Some(segment) = self.segments.pop_front() else { return false };
@@ -192,12 +191,11 @@ impl Index {
         true
     }
 
-    /// Compacts the log: moves records that are still needed from the oldest segments to the newest one, as long as
-    /// `encoder` has room for them. Returns the positions of the segments that can be deleted afterwards, all of them
-    /// before `before`.
+    /// Compacts the log: moves records that are still needed from the oldest segments to the newest one, as long as `encoder` has
+    /// room for them. Returns the positions of the segments that can be deleted afterwards, all of them before `before`.
     ///
-    /// Once the segment that records a deletion is gone, so are all older states of the key. The deletion is then
-    /// forgotten.
+    /// Once the segment that records a deletion is gone, so are all older states of the key. The deletion is then removed from
+    /// the index.
     pub(super) fn clean(&mut self, encoder: &mut Encoder, payload_max: usize, before: u64) -> Range<u64> {
         let first = self.oldest;
         let target = self.next() - 1;
@@ -241,7 +239,7 @@ impl Index {
                 continue;
             };
             let bytes = encoder.payload_bytes() + record_bytes(entry.revision, Some(body.len()));
-            // A record that is larger than the limit has to go into a segment of its own.
+            // A record that exceeds the limit needs a separate segment.
             if bytes > payload_max && encoder.payload_bytes() > 0 {
                 keys.push(key);
                 break;

@@ -1,4 +1,4 @@
-//! Values by the keys of records.
+//! A map indexed by record key.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,10 +11,10 @@ use foldhash::quality::SeedableRandomState;
 /// Number of a key's leading bits that choose its table.
 const TABLE_BITS: u32 = 8;
 
-/// A map whose keys are those of the log's records, in order.
+/// A map from the keys of log records to values, with ordered iteration.
 ///
-/// Most keys are random, so that a search tree of many would wait for memory at each of its levels. Here the first bits of a key
-/// choose one of many small hash tables. That keeps every growth short, and keys with a common beginning are found without the
+/// Most keys are random, so a large search tree would incur a cache miss at each level. Instead, the leading bits of a key select
+/// one of many small hash tables. This keeps each resize short, and keys with a common prefix can be found without scanning the
 /// others.
 pub struct KeyMap<V> {
     /// The keys are pairs, because the alignment of `u128` would pad many entries.
@@ -56,12 +56,12 @@ impl<V> KeyMap<V> {
         self.tables[table(key)].get(&halves(key))
     }
 
-    /// Returns the value of a key, to be changed.
+    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: u128) -> Option<&mut V> {
         self.tables[table(key)].get_mut(&halves(key))
     }
 
-    /// Sets the value of a key, and returns the one that it had before.
+    /// Sets the value of a key, and returns the previous value.
     pub fn insert(&mut self, key: u128, value: V) -> Option<V> {
         let before = self.tables[table(key)].insert(halves(key), value);
         self.len += usize::from(before.is_none());
@@ -85,8 +85,8 @@ impl<V> KeyMap<V> {
         self.range(0..=u128::MAX)
     }
 
-    /// Returns the keys of a range in order, with their values. Looks at all keys that have their first byte in common with one
-    /// of the range.
+    /// Returns the keys of a range in order, with their values. Scans all keys that share their first byte with a key in the
+    /// range.
     pub fn range(&self, keys: RangeInclusive<u128>) -> impl Iterator<Item = (u128, &V)> {
         let (first, last) = (*keys.start(), *keys.end());
         let tables = self.tables.get(table(first)..=table(last)).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Implements the log's [`Store`] for a ZooKeeper session.
 //!
-//! Segments bypass the session's write actor. The actor resolves each lost answer separately, but the log has to do it
-//! for a whole chain of segments.
+//! Segments bypass the session's write actor. The actor resolves each lost response separately, but the log has to do it for a
+//! whole chain of segments.
 //!
 //! Reads accept late responses. A timeout would make a new leader read the whole log again from a server that is already slow.
 
@@ -22,7 +22,7 @@ impl Store for Link {
         let acls = self.acls();
         let mut state = self.state();
         async move {
-            // The client handle is dropped with this future, at the latest when the session ends: it must not keep the
+            // The client handle is dropped with this future, at the latest when the session terminates: it must not keep the
             // session open.
             tokio::select! {
                 biased;
@@ -89,8 +89,8 @@ fn connection(state: &LinkState) -> Connection {
     }
 }
 
-/// Commits one transaction, which is sent when the future is first polled. Does not read back the metadata that
-/// ZooKeeper leaves out of its answer (ZOOKEEPER-4026), because other segments would have to wait for that read.
+/// Commits one transaction, which is sent when the future is first polled. Does not read back the metadata that ZooKeeper omits
+/// from its response (ZOOKEEPER-4026), because other segments would have to wait for that read.
 async fn commit(client: &zk::Client, steps: &[Step], acls: zk::Acls<'static>) -> Result<(), Refusal> {
     let mut writer = client.new_multi_writer();
     for (at, step) in steps.iter().enumerate() {
@@ -118,7 +118,7 @@ fn refusal(step: usize, error: zk::Error) -> Refusal {
         zk::Error::NoNode => Why::NoNode,
         zk::Error::BadVersion => Why::BadVersion,
         zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => return Refusal::Ended,
-        // The client cannot tell whether the request reached the server. A moved session has just reconnected.
+        // The request may or may not have reached the server. A moved session has just reconnected.
         zk::Error::ConnectionLoss
         | zk::Error::SessionMoved
         | zk::Error::Timeout

@@ -1,5 +1,5 @@
-//! Coordination service in memory, for tests. It can lose connections, answers and requests, and delay requests, as a
-//! real one may.
+//! An in-memory coordination service for tests. Like a real one, it can lose connections, responses and requests, and delay
+//! requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,7 +12,7 @@ use super::store::{Connection, ReadError, Refusal, Step, Store, Stored, Why};
 
 type Nodes = BTreeMap<String, Stored>;
 
-/// A transaction and the channel for the answer to it.
+/// A transaction and the channel for its response.
 type Pending = (Vec<Step>, oneshot::Sender<Result<(), Refusal>>);
 
 /// In-memory replacement for ZooKeeper in tests. All sessions of a test share its nodes.
@@ -150,8 +150,8 @@ fn apply(nodes: &mut Nodes, step: &Step, unchained: bool) -> Result<(), Why> {
     }
 }
 
-/// A session with the simulated service. Requests are processed by [`process`](Self::process), or at once if the
-/// session is [`automatic`](Self::automatic).
+/// A session with the simulated service. Requests are processed by [`process`](Self::process), or immediately if the session is
+/// [`automatic`](Self::automatic).
 #[derive(Clone, Debug)]
 pub(super) struct Session(Arc<Lane>);
 
@@ -169,7 +169,7 @@ struct Queue {
     pending: VecDeque<Pending>,
     /// Requests that the service will process although their connection has broken.
     late: Vec<Vec<Step>>,
-    /// Outdated copy of the nodes. While it exists, reads return it instead of the present nodes.
+    /// Outdated copy of the nodes. While it exists, reads return it instead of the current nodes.
     stale: Option<Nodes>,
 }
 
@@ -189,7 +189,7 @@ impl Session {
         self.0.queue.lock().unwrap()
     }
 
-    /// Sets whether requests are processed at once, or when a test calls [`process`](Self::process).
+    /// Sets whether requests are processed immediately, or when a test calls [`process`](Self::process).
     pub(super) fn automatic(&self, automatic: bool) {
         self.queue().automatic = automatic;
         if automatic {
@@ -219,8 +219,8 @@ impl Session {
         }
     }
 
-    /// Breaks the connection. Of the waiting requests, the first `applied` are processed, but their answers get lost.
-    /// The next `lost` do not arrive, or arrive late if `late` is true. The rest is sent again after the reconnect.
+    /// Breaks the connection. Of the waiting requests, the first `applied` are processed, but their responses are lost. The next
+    /// `lost` do not arrive, or arrive late if `late` is true. The rest is sent again after the reconnect.
     pub(super) fn cut(&self, applied: usize, lost: usize, late: bool) {
         if self.connection() == Connection::Ended {
             return;
@@ -270,7 +270,7 @@ impl Session {
         }
     }
 
-    /// Makes reads return the nodes as they are now until `thaw` is called, like a server that has lost touch with the
+    /// Makes reads return a snapshot of the current nodes until `thaw` is called, like a server that is partitioned from the
     /// others.
     pub(super) fn freeze(&self) {
         let nodes = self.0.service.lock().nodes.clone();

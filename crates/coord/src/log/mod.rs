@@ -5,12 +5,12 @@
 //!                         └─▶ confirmed, in order, once the service has it
 //!
 //!  log-0000000041   log-0000000042   ...   log-0000000057
-//!  └ oldest: cleaned first                 └ tail: never deleted; says which one the oldest is
+//!  └ oldest: cleaned first                 └ tail: never deleted; names the oldest segment
 //! ```
 //!
-//! A record is the complete state of a key at some revision; replay keeps the highest revision. The cleaner copies live
-//! records of the oldest segments to the head, and deletes each old segment in the transaction that writes the last of
-//! them. It runs inside the only writer, so it cannot race an append.
+//! A record is the complete state of a key at some revision; replay keeps the highest revision. The cleaner copies live records
+//! of the oldest segments to the tail, and deletes each old segment in the transaction that writes the last of them. It runs
+//! inside the only writer, so it cannot race an append.
 //!
 //! **Invariant:** an append is confirmed only when it and everything before it are committed.
 //!
@@ -18,8 +18,7 @@
 //!
 //! **Invariant:** every write checks the epoch: once another term has begun, this one can write nothing.
 //!
-//! **Invariant:** [`TaskLog::open`] returns only after a segment of the new term was committed behind everything that
-//! was read.
+//! **Invariant:** [`TaskLog::open`] returns only after a segment of the new term was committed after everything that was read.
 
 mod error;
 pub use error::{AppendRefused, BodyError, CommitError, LogFailure, OpenError, StopError};
@@ -91,12 +90,11 @@ pub struct Change {
     pub revision: u64,
     /// The new state, encoded; `None` deletes the key. The log retains its memory, so it should not be part of a larger buffer.
     pub body: Option<Bytes>,
-    /// True if the change may exceed the log's budget. Meant for changes that must not be refused,
-    /// above all the outcomes of tasks.
+    /// True if the change may exceed the log's budget. Intended for changes that must not be rejected, especially task outcomes.
     pub urgent: bool,
 }
 
-/// Present state of one key, as read from the log.
+/// Current state of one key, as read from the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Live {
     /// The key.
@@ -107,7 +105,7 @@ pub struct Live {
     pub body: Bytes,
 }
 
-/// Present state of a key that has changed since a [`LogFollower`] last reported it.
+/// Current state of a key that has changed since a [`LogFollower`] last reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
     /// The key.
@@ -116,10 +114,10 @@ pub struct Changed {
     pub state: Option<(u64, Bytes)>,
 }
 
-/// What was read from the log when it was opened.
+/// The state that was read from the log when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Replayed {
-    /// Present state of every key, ordered by key. Returned if the whole log was read.
+    /// Current state of every key, ordered by key. Returned if the whole log was read.
     Whole(Vec<Live>),
     /// Keys that have changed since a [`LogFollower`] last reported them, in order. Returned if the follower had read
     /// the log before, so that only the rest had to be read.
@@ -128,8 +126,7 @@ pub enum Replayed {
 
 /// The open task log. Owns the background task that writes to it.
 ///
-/// Call [`stop`](Self::stop) at the end. If the log is just dropped, nobody can tell whether unconfirmed changes were
-/// written.
+/// Call [`stop`](Self::stop) to shut it down. If the log is dropped instead, the outcome of unconfirmed changes is unknown.
 #[derive(Debug)]
 pub struct TaskLog {
     shared: Arc<Shared>,
@@ -139,12 +136,12 @@ pub struct TaskLog {
 }
 
 impl TaskLog {
-    /// Opens the log below the root of `layout`. Reads it, writes a first segment so that no earlier leader can write
-    /// any more, and returns the present state of every key, ordered by key. `link` should belong to a session of its
-    /// own, so that large writes to the log do not delay urgent calls.
+    /// Opens the log below the root of `layout`. Reads it, writes a first segment so that no earlier leader can write anymore,
+    /// and returns the current state of every key, ordered by key. `link` should belong to a dedicated session, so that large
+    /// writes to the log do not delay urgent calls.
     ///
     /// # Errors
-    /// See [`OpenError`]. Attempts go on for at most a minute, and end early if the session does.
+    /// See [`OpenError`]. Retries for at most a minute, and fails early if the session terminates.
     ///
     /// # Cancel safety
     /// Safe: at most an empty segment is left in the log, which does no harm.
@@ -163,11 +160,11 @@ impl TaskLog {
         }
     }
 
-    /// Opens the log for a term of leadership, and writes to it only while the term's lease is valid. If the lease
-    /// lapses, changes wait until it is renewed. If it ends for good, waiting changes make the log fail.
+    /// Opens the log for a term of leadership, and writes to it only while the term's lease is valid. If the lease lapses,
+    /// changes wait until it is renewed. If it is permanently lost, waiting changes make the log fail.
     ///
-    /// A `follower` that has read the log before saves time, because only the rest has to be read. Each segment
-    /// that is read is a step of `progress`.
+    /// A `follower` that has read the log before saves time, because only the rest has to be read. Each segment that is read is a
+    /// step of `progress`.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -230,7 +227,7 @@ impl TaskLog {
         let stalls = names.stalls.clone();
         let shared = Arc::new(Shared::new(core, store, names, opened.opening, groups));
         let mut writer = JoinSet::new();
-        // If the task ends by itself, `LogHandle::failure` reports it.
+        // If the task exits unexpectedly, `LogHandle::failure` reports it.
         writer.spawn(stalls.watch("task log writer", driver::run(shared.clone(), linger)));
         let mut body_writer = JoinSet::new();
         body_writer.spawn(stalls.watch("payload writer", write_groups));
@@ -242,13 +239,13 @@ impl TaskLog {
         LogHandle { shared: self.shared.clone() }
     }
 
-    /// Refuses further changes, writes those in the queue, and ends the background task.
+    /// Rejects further changes, writes those in the queue, and stops the background task.
     ///
     /// # Errors
     /// Fails if something could not be written `within` the given time, or if the log had failed before.
     ///
     /// # Cancel safety
-    /// Dropping the future ends the writer task at once, like dropping the log.
+    /// Dropping the future aborts the writer task immediately, like dropping the log.
     pub async fn stop(mut self, within: Duration) -> Result<(), StopError> {
         self.shared.core().stop();
         self.shared.wake.notify_one();
@@ -270,7 +267,7 @@ impl TaskLog {
 
 impl Drop for TaskLog {
     fn drop(&mut self) {
-        // Done before the abort, so that the writer task does not report its end as a failure.
+        // Done before the abort, so that the writer task does not report its exit as a failure.
         let done = self.shared.core().give_up();
         Shared::tell(done);
         self.writer.abort_all();

@@ -13,14 +13,14 @@ use crate::LeaseFlag;
 /// Data of the log's parent node. Written together with the first segment, as a sign that the log exists.
 const DIRECTORY_MARK: &[u8] = b"taskd log 1";
 
-/// ZooKeeper paths of the log, and what a leader needs to write to them: its epoch and its lease.
+/// ZooKeeper paths of the log, and the epoch and lease that a leader needs to write to them.
 #[derive(Clone, Debug)]
 pub(super) struct Names {
-    /// Path below which the log's segments are.
+    /// Path of the parent of the log's segments.
     pub(super) log: String,
     /// Path of the parent of large payloads.
     pub(super) bodies: String,
-    /// Path of the node whose version is the present epoch.
+    /// Path of the node whose version is the current epoch.
     pub(super) epoch_path: String,
     /// Epoch of the leader that writes the log.
     pub(super) epoch: i32,
@@ -38,7 +38,7 @@ pub(super) enum Authority {
     Held,
     /// The lease has expired, but may be renewed.
     Lapsed,
-    /// The lease has ended for good.
+    /// The lease is permanently lost.
     Dropped,
 }
 

@@ -1,7 +1,7 @@
 //! Opens the log: reads everything, then commits an opening segment, and only then trusts what was read.
 //!
-//! A deposed ZooKeeper leader still answers `sync` and reads, and may show a shorter log than the real one. The opening
-//! segment is created behind the tail that was read, which fails if there are later segments.
+//! A deposed ZooKeeper leader still serves `sync` and reads, and may show a shorter log than the real one. The opening segment is
+//! created after the tail that was read, which fails if there are later segments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// Pause before a failed attempt to open the log is repeated.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Number of attempts to open the log while a ZooKeeper setting keeps it from being written, and the pause between
-/// them. Few, so that a new leader has time to report the cause before it has to give up.
+/// Number of attempts to open the log while a ZooKeeper setting prevents writes, and the pause between them. The number is small,
+/// so that a new leader can report the cause before it has to abandon its term.
 const REFUSED: (u32, Duration) = (4, Duration::from_secs(1));
 
 /// Result of opening the log. The last segment in `index` is the empty one that this leader has written.
@@ -44,7 +44,7 @@ pub(super) struct Opened {
 pub(super) enum AttemptError {
     /// The log has changed while it was read, and has to be read again.
     Stale,
-    /// There was no connection, no answer in time, or no valid lease.
+    /// There was no connection, no timely response, or no valid lease.
     Lost,
     /// A ZooKeeper setting keeps the log from being written.
     Limit(Limit),
@@ -67,7 +67,7 @@ pub(super) async fn open(
             match names.authority() {
                 Authority::Held => {}
                 Authority::Dropped => return Err(OpenError::LeaseOver),
-                // Reading the log only to be refused at the end would load the ensemble for nothing.
+                // Reading the log without being able to write to it would only add load to the ensemble.
                 Authority::Lapsed => {
                     sleep(RETRY).await;
                     continue;
@@ -151,7 +151,7 @@ async fn attempt(
             let why = format!("operation {step} of the transaction failed: {why:?}");
             Err(AttemptError::Fatal(OpenError::Refused { path: names.log.clone(), why }))
         }
-        // The segment was written or not. The next attempt reads it or writes it.
+        // The segment may or may not have been written. The next attempt either reads it or writes it.
         Err(Refusal::Lost | Refusal::Unanswered) => Err(AttemptError::Lost),
         Err(Refusal::Ended) => Err(AttemptError::Fatal(OpenError::SessionEnded)),
     }

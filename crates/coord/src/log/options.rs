@@ -8,13 +8,13 @@ use proto::status::{LogLimit, LogStatus};
 /// three times their size.
 const SEGMENT_BYTES_MAX: usize = 64 * 1024;
 
-/// Smallest size that may be configured for segments, in bytes. Leaves room for records beside the header.
+/// Smallest size that may be configured for segments, in bytes. Leaves room for records in addition to the header.
 const SEGMENT_BYTES_MIN: usize = 1024;
 
 /// Upper bound on [`LogOptions::linger`]. A longer wait would delay writes and gain nothing.
 const LINGER_MAX: Duration = Duration::from_millis(2);
 
-/// Used share of the budget from which on [`LogStats::alarm`] returns `true`: 4/5.
+/// Fraction of the budget at which [`LogStats::alarm`] starts to return `true`: 4/5.
 const ALARM: (u64, u64) = (4, 5);
 
 /// Options of the task log.
@@ -24,8 +24,8 @@ pub struct LogOptions {
     pub segment_bytes_max: usize,
     /// Upper bound on segments that are sent before the first of them is confirmed; at least 1.
     pub in_flight: usize,
-    /// Time to wait for more changes before a small segment is sent; at most 2 ms. Applies only while another segment
-    /// is unconfirmed, so that an idle log writes at once.
+    /// Time to wait for more changes before a small segment is sent; at most 2 ms. Applies only while another segment is
+    /// unconfirmed, so that an idle log writes immediately.
     pub linger: Duration,
     /// Upper bound on the size of changes that wait to be written, in bytes.
     pub queue_bytes_max: usize,
@@ -79,7 +79,7 @@ impl LogOptions {
     }
 }
 
-/// Present size of the log and its limits.
+/// Current size and limits of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogStats {
     /// Total size of the log and of large payloads, in bytes.

@@ -1,7 +1,7 @@
 //! ZooKeeper's quota on the part of the tree that contains the log, or the limit of a keeper's disk, which acts as one.
 //!
-//! A quota that is used up cannot be relieved by cleaning, because a segment is written before others are deleted. The
-//! log therefore limits itself to less than the quota.
+//! Compaction cannot free space under an exhausted quota, because a segment is written before others are deleted. The log
+//! therefore limits itself to less than the quota.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Returns how much a client may use in total, if `own` is its share of the present usage. `None` if the usage is
-    /// above the limit, which shows that the servers do not enforce it or that it was lowered.
+    /// Returns how much a client may use in total, if `own` is its share of the current usage. `None` if the usage is above the
+    /// limit, which shows that the servers do not enforce it or that it was lowered.
     pub(super) fn of(self, own: u64) -> Option<u64> {
         (self.used <= self.most).then(|| self.most - self.used.saturating_sub(own))
     }
@@ -79,8 +79,8 @@ fn text(data: &[u8]) -> String {
     String::from_utf8_lossy(data).into_owned()
 }
 
-/// Returns the value called `name` in a text such as `count=5,bytes=-1=;byteHardLimit=1000;countHardLimit=-1`. `None`
-/// for -1, which means no limit.
+/// Returns the value called `name` in a text such as `count=5,bytes=-1=;byteHardLimit=1000;countHardLimit=-1`, or `None` if it is
+/// missing. A value of -1 means no limit.
 fn value(text: &str, name: &str) -> Option<i64> {
     let pairs = text.split([',', ';']).filter_map(|pair| pair.trim().split_once('='));
     let mut found = pairs.filter(|(key, _)| *key == name);

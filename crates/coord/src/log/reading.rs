@@ -131,7 +131,7 @@ pub async fn read(link: &Link, layout: &Layout) -> Result<Stored, ReadLogError> 
         };
         let mut reads = stream::iter(sequences).map(get).buffered(READ_AT_A_TIME);
         while let Some((sequence, node)) = reads.next().await {
-            // The cleaner deletes the oldest segments first, so the next one to read is also the next one to go.
+            // The cleaner deletes the oldest segments first, so the next one to read is also the next one to be deleted.
             let Some(node) = node? else { continue 'again };
             let segment = RawSegment { sequence, bytes: node.data.into(), written_ms: node.stat.mtime_ms };
             known.insert(sequence, segment);
@@ -187,7 +187,7 @@ async fn tail(link: &Link, dir: &str, hint: Option<u64>) -> Result<u64, CallErro
 /// Lists the nodes that store large payloads in parts: their names, with the sizes of the parts in bytes.
 ///
 /// # Errors
-/// Fails if the coordination service does not answer.
+/// Fails if the coordination service does not respond.
 ///
 /// # Cancel safety
 /// Safe.
@@ -207,7 +207,7 @@ pub async fn body_parts(link: &Link, layout: &Layout) -> Result<BTreeMap<String,
 /// Reads one part of a large payload. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// Fails if the coordination service does not answer.
+/// Fails if the coordination service does not respond.
 ///
 /// # Cancel safety
 /// Safe.

@@ -1,4 +1,4 @@
-//! Decides when to send a refused segment again.
+//! Backoff for resending a rejected segment.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::limit::ClosedConnections;
 /// Delays before a rejected segment is sent again. They are long, because an operator has to change a ZooKeeper setting first.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
-/// Recent failures to write a segment, from which the pause before the next attempt follows.
+/// Recent failures to write a segment, which determine the delay before the next attempt.
 #[derive(Debug)]
 pub(super) struct Refusals {
     /// Time before which nothing is sent; `None` without a pause.
     until: Option<Instant>,
     backoff: Backoff,
-    /// True if a connection broke before a segment was answered, and the log has not been read since.
+    /// True if a connection broke while a segment was in flight, and the log has not been read since.
     lost: bool,
     /// Position of the segment at which connections broke, and how many of them in a row.
     closed: (u64, ClosedConnections),
@@ -29,7 +29,7 @@ impl Refusals {
         Self { until: None, backoff: BACKOFF, lost: false, closed: (0, ClosedConnections::default()) }
     }
 
-    /// End of the present pause in sending; `None` if there is none.
+    /// End of the current pause in sending; `None` if there is none.
     pub(super) fn until(&self) -> Option<Instant> {
         self.until.filter(|until| Instant::now() < *until)
     }
@@ -39,14 +39,14 @@ impl Refusals {
         *self = Self::new();
     }
 
-    /// Records that the connection broke before a segment was answered.
+    /// Records that the connection broke while a segment was in flight.
     pub(super) fn lost(&mut self) {
         self.lost = true;
     }
 
     /// Records that a ZooKeeper setting keeps segments from being written, and starts a pause.
     pub(super) fn refused(&mut self, limit: Limit) {
-        // Segments that were sent together are refused together, and count once.
+        // Segments that were sent together are rejected together, and count once.
         if self.until().is_some() {
             return;
         }
@@ -55,8 +55,8 @@ impl Refusals {
         self.until = Some(Instant::now() + delay);
     }
 
-    /// Records that `unwritten` is the first segment which is not in the log after a connection broke. Returns the
-    /// limit to blame if connections break at this segment again and again.
+    /// Records that `unwritten` is the first segment which is not in the log after a connection broke. Returns the suspected
+    /// limit if connections break repeatedly at this segment.
     pub(super) fn unwritten(&mut self, unwritten: &Sealed) -> Option<Limit> {
         if !std::mem::take(&mut self.lost) {
             return None;

@@ -23,13 +23,13 @@ pub(crate) enum Step {
 /// Reason why a transaction failed, or may have failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The transaction was refused because this step failed.
+    /// The transaction was rejected because this step failed.
     Rejected { step: usize, why: Why },
-    /// The connection was lost before an answer came. The transaction may have been committed, or may still be.
+    /// The connection was lost before a response arrived. The transaction may have been committed, or may still be.
     Lost,
-    /// Like `Lost`, but the client gave the connection up because nothing arrived.
+    /// Like `Lost`, but the client dropped the connection because it received no data.
     Unanswered,
-    /// The session ended before an answer came.
+    /// The session terminated before a response arrived.
     Ended,
 }
 
@@ -49,9 +49,9 @@ pub(crate) enum Why {
 pub(crate) enum ReadError {
     /// The connection was lost before a response arrived. A retry may succeed.
     Lost,
-    /// The session ended.
+    /// The session terminated.
     Ended,
-    /// The service refused the read and would refuse it again.
+    /// The service rejected the read, and a retry would not help.
     Refused(String),
 }
 
@@ -79,7 +79,7 @@ pub(crate) trait Store: Debug + Send + Sync + 'static {
     /// Dropping a future does not withdraw its transaction.
     fn submit(&self, steps: Vec<Step>) -> BoxFuture<'static, Result<(), Refusal>>;
 
-    /// Makes sure that later reads return everything that was committed before this call.
+    /// Ensures that later reads return everything that was committed before this call.
     fn sync(&self, path: &str) -> BoxFuture<'_, Result<(), ReadError>>;
 
     /// Lists the names of a node's children, in any order. Empty if the node does not exist.
@@ -88,13 +88,12 @@ pub(crate) trait Store: Debug + Send + Sync + 'static {
     /// Reads a node. Returns `None` if it does not exist.
     fn get(&self, path: &str) -> BoxFuture<'_, Result<Option<Stored>, ReadError>>;
 
-    /// Present connection state.
+    /// Current connection state.
     fn connection(&self) -> Connection;
 
-    /// Waits until the session is connected and returns `true`, or returns `false` once the session has ended. Cancel
-    /// safe.
+    /// Waits until the session is connected and returns `true`, or returns `false` once the session has terminated. Cancel safe.
     fn up(&self) -> BoxFuture<'static, bool>;
 
-    /// Waits until the session is disconnected or has ended. Cancel safe.
+    /// Waits until the session is disconnected or has terminated. Cancel safe.
     fn down(&self) -> BoxFuture<'static, ()>;
 }

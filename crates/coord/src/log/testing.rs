@@ -17,7 +17,7 @@ impl Default for Service {
 }
 
 impl Service {
-    /// Deposes the present leader, and opens the log for the next one.
+    /// Deposes the current leader, and opens the log for the next one.
     ///
     /// # Errors
     /// See [`OpenError`].

@@ -1,4 +1,4 @@
-//! The whole log over a service in memory, on paused time.
+//! Tests of the whole log on an in-memory service, with paused time.
 
 mod bodies;
 mod faults;
@@ -43,7 +43,7 @@ async fn open_at(session: &Session, epoch: i32) -> Result<(TaskLog, Vec<Live>), 
     open_with(session, epoch, options()).await
 }
 
-/// A new term on a session of its own.
+/// Starts a new term on a new session.
 async fn term_with(service: &MemoryService, options: LogOptions) -> (Session, TaskLog, Vec<Live>) {
     let session = Session::new(service);
     let (log, live) = open_with(&session, service.elect(), options).await.unwrap();
@@ -66,12 +66,12 @@ fn states(live: &[Live]) -> Vec<(u128, u64)> {
     live.iter().map(|live| (live.key, live.revision)).collect()
 }
 
-/// Lets every task run until all of them wait, and half a second of the paused time pass.
+/// Runs all tasks until they are idle, and advances the paused clock by half a second.
 async fn settle() {
     tokio::time::sleep(Duration::from_millis(500)).await;
 }
 
-/// The commit's result, if it has one by now.
+/// Returns the commit's result, if it has resolved.
 fn told(commit: &mut Commit) -> Option<Result<(), CommitError>> {
     futures::FutureExt::now_or_never(commit)
 }

@@ -11,7 +11,7 @@ use super::ConnectError;
 use crate::protection::Access;
 use crate::{ClientRuntime, Hosts, InvalidOptions, Layout, Options};
 
-/// Time allowed for closing a session that was opened too late, after the caller had given up.
+/// Time allowed for closing a session that was established after the caller stopped waiting.
 const CLOSE_DEADLINE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -62,8 +62,7 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
         }
         Ok(Ok(Ok(client))) => Ok(Opened { client, release }),
         Ok(Ok(Err(zk::Error::AuthFailed))) => Err(ConnectError::AuthFailed { hosts: hosts.clone() }),
-        // A server that gives a new session no id cannot serve at present. It does not mean that a session of this
-        // process has expired.
+        // A server that assigns no ID to a new session is temporarily unavailable. No session of this process has expired.
         Ok(Ok(Err(
             zk::Error::Timeout | zk::Error::NoHosts | zk::Error::ConnectionLoss | zk::Error::SessionExpired,
         ))) => Err(unreachable().await),
@@ -72,8 +71,8 @@ pub(super) async fn open(options: &Options, runtime: &ClientRuntime) -> Result<O
     }
 }
 
-/// Finds out whether the cluster is open to everybody, before the session creates any node. Dropping the client, which
-/// closes the session, is left to the caller.
+/// Determines whether the cluster is open to all clients, before the session creates any node. Dropping the client, which closes
+/// the session, is left to the caller.
 pub(super) async fn learn_access(options: &Options, client: &zk::Client) -> Result<(), ConnectError> {
     let path = Layout::of(options).cluster();
     let found = tokio::time::timeout(options.call_deadline, client.get_acl(&path)).await;
@@ -90,8 +89,8 @@ pub(super) async fn learn_access(options: &Options, client: &zk::Client) -> Resu
     }
 }
 
-/// Runs the ZooKeeper client of one session until the session ends. Tasks that the client has spawned end with this
-/// call.
+/// Runs the ZooKeeper client of one session until the session terminates. Tasks spawned by the client terminate when this call
+/// returns.
 async fn host_session(
     connector: zk::Connector,
     hosts: String,
@@ -122,7 +121,7 @@ async fn host_session(
     }
 }
 
-/// Waits until the ZooKeeper client has closed the session or given up on it, and returns which.
+/// Waits until the ZooKeeper client reaches a terminal state, and returns that state.
 pub(super) async fn terminated(mut state: zk::StateWatcher) -> zk::SessionState {
     let mut now = state.peek_state();
     while !now.is_terminated() {

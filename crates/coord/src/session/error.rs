@@ -16,15 +16,15 @@ pub enum ConnectError {
     /// No thread could be started for the ZooKeeper client.
     #[error("failed to start a thread for the ZooKeeper client")]
     Thread(#[source] io::Error),
-    /// No server answered in time.
+    /// No server responded in time.
     #[error("{NO_SESSION} at {hosts} within {within:?}: {}", unreachable_remedy(*closes))]
     Unreachable {
         /// The ensemble's connect string.
         hosts: String,
         /// Time spent trying.
         within: Duration,
-        /// True if there is a single server, and it closes connections without a word. A private keeper does so for all
-        /// users but root and its own.
+        /// True if there is a single server, and it closes connections without a response. A private keeper does so for all users
+        /// except root and the user that it runs as.
         closes: bool,
     },
     /// No server name could be resolved to an address.
@@ -40,7 +40,7 @@ pub enum ConnectError {
         /// The error of the last name lookup.
         reason: String,
     },
-    /// The ensemble refused the credentials.
+    /// The ensemble rejected the credentials.
     #[error(
         "ZooKeeper at {hosts} rejected the credentials: check that coordination.auth_file contains \
          valid credentials, such as digest:USER:PASSWORD"
@@ -61,7 +61,7 @@ pub enum ConnectError {
         hosts: String,
         /// The session timeout that the servers grant.
         granted: Duration,
-        /// The configured lease margin: the time by which a lease ends before the session could expire.
+        /// The configured lease margin: the time by which a lease expires before the session could expire.
         margin: Duration,
     },
     /// Any other failure that the ZooKeeper client reports.
@@ -74,7 +74,7 @@ pub enum ConnectError {
     },
 }
 
-/// Returns the remedy for an ensemble that does not answer, or whose only server closes connections at once.
+/// Returns the hint for an unresponsive ensemble, or one whose only server closes connections immediately.
 fn unreachable_remedy(closes: bool) -> &'static str {
     if closes {
         "the server closes connections immediately; if it is a private keeper, run taskd as root or \
@@ -91,7 +91,7 @@ impl ConnectError {
     }
 }
 
-/// The server did not confirm in time that the session is closed. It then ends by its timeout.
+/// The server did not confirm in time that the session is closed. The session then expires after its timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("ZooKeeper did not confirm closing session {session} within {within:?}: the session will expire")]
 pub struct CloseError {
@@ -107,7 +107,7 @@ pub struct CloseError {
 pub struct CallError {
     /// The operation, as a verb: "read", "create".
     pub operation: &'static str,
-    /// The path that the call was about.
+    /// The path of the call.
     pub path: String,
     /// The cause.
     pub failure: CallFailure,
@@ -116,10 +116,10 @@ pub struct CallError {
 /// Cause of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallFailure {
-    /// ZooKeeper did not answer within this time.
+    /// ZooKeeper did not respond within this time.
     #[error("no response from ZooKeeper within {0:?}")]
     Deadline(Duration),
-    /// The session has ended.
+    /// The session has terminated.
     #[error("{0}")]
     Ended(Ended),
     /// The node does not exist.

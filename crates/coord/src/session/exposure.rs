@@ -1,4 +1,4 @@
-//! Looks at the cluster's nodes as a stranger does: a client without credentials.
+//! Checks which of the cluster's nodes a client without credentials can modify.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::{ClientRuntime, Layout, Options};
 /// Time allowed for closing the session. If it is not closed by then, it expires.
 const CLOSE_DEADLINE: Duration = Duration::from_millis(500);
 
-/// Returns the paths of the cluster's most important nodes that every client of the ensemble may change, whatever credentials
-/// `options` have. Nodes that do not exist are left out. Writes nothing.
+/// Returns the paths of the cluster's most important nodes that every client of the ensemble may change, regardless of the
+/// credentials in `options`. Nodes that do not exist are omitted. Writes nothing.
 ///
 /// # Errors
 /// Fails if no session can be opened.
@@ -24,7 +24,7 @@ pub async fn exposed(options: &Options, runtime: &ClientRuntime) -> Result<Vec<S
     let layout = Layout::of(options);
     let mut exposed = Vec::new();
     for path in [layout.root().to_owned(), layout.cluster(), layout.members(), layout.log_dir()] {
-        // Without the permission to read, a stranger does not see the list either.
+        // Without read permission, an unauthenticated client cannot read the ACL either.
         let asked = tokio::time::timeout(options.call_deadline, client.get_acl(&path));
         if let Ok(Ok((acls, _))) = asked.await
             && everybody_may_change(&acls)

@@ -1,8 +1,8 @@
-//! Followers: streams of a node's states. Each uses one-shot watches, re-armed after every event, and calls `sync` and
-//! reads again after every reconnect.
+//! Followers: streams of a node's states. Each uses one-shot watches, re-armed after every event, and calls `sync` and reads
+//! again after every reconnect.
 //!
-//! A watch event only says that something changed. A follower reports what it reads afterwards, so changes that come
-//! faster than the reads are reported as one.
+//! A watch event only signals that something changed. A follower reports what it reads afterward, so changes that come faster
+//! than the reads are reported as one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -68,11 +68,11 @@ impl NodeFollower {
         &self.core.path
     }
 
-    /// Returns the present state of the node at the first call. Later calls wait until the state differs from the one
-    /// returned before. `None` if the node does not exist.
+    /// Returns the current state of the node at the first call. Later calls wait until the state differs from the one returned
+    /// before. `None` if the node does not exist.
     ///
     /// # Errors
-    /// Fails once the session has ended.
+    /// Fails once the session has terminated.
     ///
     /// # Cancel safety
     /// Safe: the next call reports the changes that this one has missed.
@@ -80,7 +80,7 @@ impl NodeFollower {
         loop {
             self.core.due().await?;
             let Some(node) = self.core.read().await? else { continue };
-            // The transaction ids also tell a node that was deleted and created again with the same content.
+            // The transaction IDs also reveal a node that was deleted and recreated with the same content.
             let mark = |node: &Option<Node>| node.as_ref().map(|node| (node.stat.czxid, node.stat.mzxid));
             if self.seen.as_ref().map(mark) != Some(mark(&node)) {
                 self.seen = Some(node.clone());
@@ -103,11 +103,11 @@ impl ChildrenFollower {
         Self { core: Core::new(link, path), seen: None }
     }
 
-    /// Returns the sorted names of the present children at the first call. Later calls wait until the children have
-    /// changed. Empty if the parent does not exist. A child that was deleted and created again counts as a change.
+    /// Returns the sorted names of the current children at the first call. Later calls wait until the children have changed.
+    /// Empty if the parent does not exist. A child that was deleted and created again counts as a change.
     ///
     /// # Errors
-    /// Fails once the session has ended.
+    /// Fails once the session has terminated.
     ///
     /// # Cancel safety
     /// Safe: the next call reports the changes that this one has missed.
@@ -171,7 +171,7 @@ impl Core {
                     self.ignores_events = self.link.failpoints().injects(Bug::WatchNotRearmed);
                     return Ok(());
                 }
-                // An error means that the session has ended, which the next iteration reports.
+                // An error means that the session has terminated, which the next iteration reports.
                 _ = self.state.changed() => {}
             }
         }
@@ -198,7 +198,7 @@ impl Core {
         Ok(done)
     }
 
-    /// Returns the value of an answered call; `None` if the call failed and has to be repeated.
+    /// Returns the value of a successful call; `None` if the call failed and has to be repeated.
     async fn settle<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, Ended> {
         match answer {
             Ok(value) => {
@@ -279,8 +279,8 @@ impl Core {
         // The event's content is not needed, since a read follows. Dropping the future removes the watch.
         let (state, mut changed) = (self.link.state(), Box::pin(watcher.changed()));
         self.armed = Some(Box::pin(std::future::poll_fn(move |context| {
-            // The watcher panics if the client's tasks were dropped before it received an event. That happens only after the end
-            // of the session is published, which this borrow delays until the poll is over.
+            // The watcher panics if the client's tasks were dropped before it received an event. That happens only after the
+            // session's termination is published, which this borrow delays until the poll returns.
             let state = state.borrow();
             if state.ended().is_some() { Poll::Pending } else { changed.as_mut().poll(context).map(drop) }
         })));

@@ -21,7 +21,7 @@ use crate::protection::{Access, NewNodes, Protection};
 use crate::write::{Submissions, actor};
 use crate::{ClientRuntime, Layout, Limit, Metrics, Op, OpResult, Options, Write, WriteError};
 
-/// Delays before a call that ZooKeeper has failed is repeated.
+/// Backoff for retrying a call that ZooKeeper has failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// Returns the delays for one retry loop of `session`, which differ from those of other sessions.
@@ -44,7 +44,7 @@ impl Slot {
     }
 }
 
-/// Handle for calls on one ZooKeeper session; cheap to clone. Once the session is over, all calls fail with [`Ended`].
+/// Handle for calls on one ZooKeeper session; cheap to clone. Once the session has terminated, all calls fail with [`Ended`].
 #[derive(Clone)]
 pub struct Link {
     shared: Arc<Shared>,
@@ -80,7 +80,7 @@ impl fmt::Debug for Link {
     }
 }
 
-/// Starts the background tasks of a session: one watches its connection, the other carries out writes.
+/// Starts the background tasks of a session: one watches its connection, the other executes writes.
 pub(super) fn start(
     options: &Options,
     clock: SharedClock,
@@ -126,8 +126,8 @@ pub(super) fn start(
         clock,
         failpoints: options.failpoints.clone(),
         state: publish,
-        // If a busy machine delays this timer beyond the client's own deadline, `Server::not_literal` makes sure that the
-        // client gives up.
+        // If a busy machine delays this timer beyond the client's own deadline, `Server::not_literal` ensures that the client
+        // stops retrying.
         give_up: options.reconnect_within(session_timeout),
         closing: closing.clone(),
         release: opened.release.clone(),
@@ -143,7 +143,7 @@ impl Link {
         self.shared.session
     }
 
-    /// Number of this session, counted up with each session that this process opens.
+    /// Sequence number of this session among those that this process has opened.
     pub fn generation(&self) -> Generation {
         self.shared.generation
     }
@@ -158,13 +158,13 @@ impl Link {
         self.shared.call_deadline
     }
 
-    /// State of the connection, now and as it changes.
+    /// Returns a watch channel for the connection state.
     pub fn state(&self) -> watch::Receiver<LinkState> {
         self.shared.publish.subscribe()
     }
 
-    /// Makes sure that the next read returns everything that was committed before this call. Does not prove that the
-    /// session is alive, because even a server that is cut off from the others may answer.
+    /// Ensures that the next read returns everything that was committed before this call. Does not prove that the session is
+    /// alive, because even a partitioned server may respond.
     ///
     /// # Errors
     /// See [`CallFailure`].
@@ -193,8 +193,8 @@ impl Link {
         .await
     }
 
-    /// Returns whether the server of this session may have no other members. Each member of an ensemble knows the list of
-    /// them, but servers before ZooKeeper 3.5 do not tell it.
+    /// Returns whether the server of this session may be standalone. Each member of an ensemble has the member list, but servers
+    /// before ZooKeeper 3.5 do not expose it.
     ///
     /// # Errors
     /// See [`CallFailure`].
@@ -262,8 +262,8 @@ impl Link {
 
     /// Creates a persistent node and its parents, unless they exist.
     ///
-    /// Every client may access the parents above taskd's root, even if this session has credentials, because other
-    /// programs may need them as well.
+    /// Every client may access the parents above taskd's root, even if this session has credentials, because other applications
+    /// may need them as well.
     ///
     /// # Errors
     /// See [`CallFailure`].
@@ -312,8 +312,8 @@ impl Link {
         .await
     }
 
-    /// Reads the node at `path`. If it does not exist, creates it with `data` first. If several clients do this at
-    /// once, all of them read the data of the first.
+    /// Reads the node at `path`. If it does not exist, creates it with `data` first. If several clients do this concurrently, all
+    /// of them read the data of the first.
     ///
     /// # Errors
     /// See [`CallFailure`]; `NoNode` if the parent does not exist.
@@ -347,7 +347,7 @@ impl Link {
         &self.shared.protection
     }
 
-    /// Finds out whether the cluster is open to everybody, so that new nodes get the same access. To be called whenever
+    /// Determines whether the cluster is open to all clients, so that new nodes get the same access. Call this whenever
     /// `<root>/cluster` has changed.
     ///
     /// # Errors
@@ -364,7 +364,7 @@ impl Link {
         Ok(access)
     }
 
-    /// Returns a follower that reports the present state of a node, and each later change.
+    /// Returns a follower that reports the current state of a node, and each later change.
     pub fn follow_node(&self, path: impl Into<String>) -> NodeFollower {
         NodeFollower::new(self, path.into())
     }
@@ -374,18 +374,17 @@ impl Link {
         ChildrenFollower::new(self, path.into())
     }
 
-    /// Commits all of `write.ops` or none. If the connection breaks before the answer arrives, reads the data to find
-    /// out whether the write was done, and repeats it if not.
+    /// Commits all of `write.ops` or none. If the connection breaks before the response arrives, reads the data to determine
+    /// whether the write was applied, and repeats it if not.
     ///
     /// Writes are sent in the order in which this method was called, whichever of the futures is polled first.
     ///
     /// # Errors
-    /// See [`WriteError`]. `Unknown` means that `within` has passed. The write may still be done later; [`Write::undo`]
-    /// says what happens then.
+    /// See [`WriteError`]. `Unknown` means that `within` has passed. The write may still be applied later; [`Write::undo`]
+    /// determines what happens then.
     ///
     /// # Cancel safety
-    /// Dropping the future does not withdraw the write. As after a timeout, it may still be done, and [`Write::undo`]
-    /// applies.
+    /// Dropping the future does not withdraw the write. As after a timeout, it may still be applied, subject to [`Write::undo`].
     pub fn write(
         &self,
         write: Write,
@@ -394,11 +393,11 @@ impl Link {
         self.shared.writes.submit(write, within, self.state())
     }
 
-    /// Returns a link whose calls outlast their deadline for as long as the connection lasts. It is for callers that would repeat
-    /// a call after a timeout.
+    /// Returns a link whose calls outlast their deadline for as long as the connection lasts. Intended for callers that would
+    /// repeat a call after a timeout.
     ///
-    /// A server responds in order, so a repeated request can only add to its queue and finish later than the first. The wait
-    /// still ends, because the client drops a connection that has become silent.
+    /// A server responds in order, so a repeated request can only add to its queue and finish later than the first. The wait is
+    /// still bounded, because the client drops an unresponsive connection.
     pub(crate) fn accepting_late_responses(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), accepts_late_responses: true }
     }
@@ -432,7 +431,7 @@ impl Link {
     /// Records an event of the session in the history that tests check.
     pub(super) fn note(&self, what: &'static str) {
         let Shared { session, clock, failpoints, .. } = &*self.shared;
-        // This also runs in destructors, so it does nothing that could fail without need.
+        // This also runs in destructors, so it avoids unnecessary operations that could fail.
         if !failpoints.keeps_history() {
             return;
         }
@@ -450,25 +449,24 @@ impl Link {
     }
 
     fn ended(&self) -> Ended {
-        // If no end has been published yet, the client was taken because the session is being closed.
+        // If no termination has been published yet, the client was taken because the session is being closed.
         self.shared.publish.borrow().ended().unwrap_or(Ended::Closed)
     }
 
-    /// Commits ops that may be repeated without harm, without waiting for other writes in the queue. Used to renew
-    /// leases.
+    /// Commits idempotent ops, without waiting for other writes in the queue. Used to renew leases.
     ///
-    /// Returns the time at which the request was sent. Returns `None` if that does not prove that the session was
-    /// alive: there was no connection, or it broke in the meantime.
+    /// Returns the time at which the request was sent. Returns `None` if that does not prove that the session was alive: there
+    /// was no connection, or it broke in the meantime.
     pub(crate) async fn probe(&self, ops: &[Op]) -> Result<Option<Instant>, WriteError> {
         if self.shared.publish.borrow().connection().is_none() {
             return Ok(None);
         }
         let client = self.client().map_err(WriteError::Ended)?;
-        // A new watcher reports only later changes, so any change seen below happened between request and answer.
+        // A new watcher reports only later changes, so any change seen below happened between request and response.
         let mut state = client.state_watcher();
         let sent = self.shared.clock.now();
         if self.shared.failpoints.injects(Bug::ReadProbe) {
-            // With the failpoint active, the answer to a read passes for a proof.
+            // With the failpoint active, a successful read is accepted as proof.
             let path = ops.last().map_or("/", Op::path);
             return Ok(client.check_stat(path).await.ok().map(|_| sent));
         }
@@ -479,14 +477,13 @@ impl Link {
             }
             Err(actor::Refusal::Rejected { op, reason }) => Err(WriteError::Rejected { op, reason }),
             Err(actor::Refusal::Lost | actor::Refusal::Unanswered) => Ok(None),
-            // The client notices the end of a session before the link publishes it.
+            // The client detects the termination of a session before the link publishes it.
             Err(actor::Refusal::Ended) => Err(WriteError::Ended(over(self.state()).await)),
         }
     }
 
-    /// Repeats a ZooKeeper call until it is answered, the session ends or the deadline has passed. Only for calls that
-    /// do no harm if they are done twice. Makes no attempt without a connection, so that no requests pile up in the
-    /// ZooKeeper client.
+    /// Retries a ZooKeeper call until it receives a response, the session terminates or the deadline passes. Only for idempotent
+    /// calls. Makes no attempt while disconnected, so that requests do not accumulate in the ZooKeeper client.
     pub(crate) async fn call<T, F>(
         &self,
         operation: &'static str,
@@ -533,7 +530,7 @@ impl Link {
             };
             match answer {
                 Ok(value) => return Ok(value),
-                // The client reports a connection that timed out or was reset with an error of its own.
+                // The client reports a connection timeout or reset as a custom error.
                 Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => {
                     let deadline = self.shared.call_deadline;
                     let noticed = tokio::time::timeout(deadline, another(&mut state, connection)).await;
@@ -556,20 +553,20 @@ pub(crate) async fn connected(state: &mut watch::Receiver<LinkState>) -> Result<
     match settled.as_deref() {
         Ok(LinkState::Connected { connection, .. }) => Ok(*connection),
         Ok(LinkState::Ended(ended)) => Err(*ended),
-        // Every link holds a sender, so the channel is open. If it were not, the session would have ended.
+        // Every link holds a sender, so the channel is open. If it were not, the session would have terminated.
         Ok(LinkState::Disconnected { .. }) | Err(_) => Err(Ended::Closed),
     }
 }
 
-/// Waits until the session has ended, and returns why.
+/// Waits until the session has terminated, and returns the reason.
 pub(crate) async fn over(mut state: watch::Receiver<LinkState>) -> Ended {
     let ended = state.wait_for(|state| state.ended().is_some()).await;
     ended.as_deref().ok().and_then(|state| state.ended()).unwrap_or(Ended::Closed)
 }
 
-/// Waits until the connection with the number `connection` is known to be lost. Needed because the ZooKeeper client
-/// tells its callers of the loss before [`LinkState`] shows it.
+/// Waits until the connection with the number `connection` is known to be lost. Needed because the ZooKeeper client reports the
+/// loss to its callers before [`LinkState`] shows it.
 pub(crate) async fn another(state: &mut watch::Receiver<LinkState>, connection: u64) {
-    // An error means that the session has ended, which the caller notices next.
+    // An error means that the session has terminated, which the caller notices next.
     let _ = state.wait_for(|state| state.connection() != Some(connection)).await;
 }

@@ -27,11 +27,11 @@ use zookeeper_client as zk;
 
 use crate::{ClientRuntime, Options};
 
-/// An open ZooKeeper session. There is a single owner, who decides how the session ends: by [`close`](Self::close),
-/// [`expire`](Self::expire) or [`abandon`](Self::abandon).
+/// An open ZooKeeper session. Its single owner terminates it with [`close`](Self::close), [`expire`](Self::expire) or
+/// [`abandon`](Self::abandon).
 ///
-/// Dropping it abandons the session and logs an error. A drop never closes the session, because that would delete its
-/// ephemeral nodes, and so permit other nodes to take over while this one may still be acting.
+/// Dropping it abandons the session and logs an error. A drop never closes the session, because that would delete its ephemeral
+/// nodes, and so permit other nodes to take over while this one may still be acting.
 #[derive(Debug)]
 pub struct Session {
     parts: Option<Parts>,
@@ -40,18 +40,18 @@ pub struct Session {
 #[derive(Debug)]
 struct Parts {
     link: Link,
-    /// The background tasks of the session. They end when `closing` is cancelled or the session has ended.
+    /// The background tasks of the session. They exit when `closing` is canceled or the session terminates.
     tasks: JoinSet<()>,
     closing: CancellationToken,
-    /// Ends the tasks of the ZooKeeper client, even if the server does not confirm that the session is closed.
+    /// Stops the tasks of the ZooKeeper client, even if the server does not confirm that the session is closed.
     release: CancellationToken,
 }
 
 impl Session {
-    /// Opens a session. Makes a single attempt, which ends within the session timeout.
+    /// Opens a session. Makes a single attempt, which finishes within the session timeout.
     ///
     /// # Errors
-    /// Fails if no server answers, the credentials are refused, or the options are invalid.
+    /// Fails if no server responds, the credentials are rejected, or the options are invalid.
     ///
     /// # Cancel safety
     /// Safe: if the session opens although the future was dropped, it is closed again.
@@ -80,19 +80,19 @@ impl Session {
         }
     }
 
-    /// Closes the session. Calls on it end with [`Ended::Closed`], and the server deletes its ephemeral nodes.
+    /// Closes the session. Calls on it fail with [`Ended::Closed`], and the server deletes its ephemeral nodes.
     ///
     /// # Errors
-    /// Fails if the server does not confirm the close `within` the given time. The session then ends by its timeout.
+    /// Fails if the server does not confirm the close `within` the given time. The session then expires after its timeout.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the close, but nobody learns whether it succeeded.
+    /// Dropping the future does not stop the close, but its result is lost.
     pub async fn close(mut self, within: Duration) -> Result<(), CloseError> {
         let Some(parts) = self.parts.take() else { return Ok(()) };
         let Parts { link, mut tasks, closing, release } = parts;
         let session = link.session_id();
         link.note("close");
-        // Cancelled in any case, even if this future is dropped.
+        // Canceled in any case, even if this future is dropped.
         let release = release.drop_guard();
         let state = link.take_client().map(|client| client.state_watcher());
         closing.cancel();
@@ -116,11 +116,11 @@ impl Session {
         }
     }
 
-    /// Ends all calls on the session and drops its connection without telling the server. The session expires by its timeout, as
-    /// after a crash, so its ephemeral nodes outlast every lease that it has proved.
+    /// Fails all calls on the session and drops its connection without notifying the server. The session expires after its
+    /// timeout, as after a crash, so its ephemeral nodes outlast every lease that it has proved.
     pub fn expire(mut self) {
         let Some(Parts { link, closing, release, .. }) = self.parts.take() else { return };
-        // The client would close the session if its last handle were dropped before its tasks have ended.
+        // The client would close the session if its last handle were dropped before its tasks have exited.
         std::mem::forget(link.take_client());
         tracing::warn!(session = %link.session_id(), "leaving the ZooKeeper session to expire");
         link.note("abandon");
@@ -129,8 +129,8 @@ impl Session {
         release.cancel();
     }
 
-    /// Ends all calls on the session, but keeps the session alive until this process ends. Its ephemeral nodes stay for
-    /// as long, so that no other node takes over what this process may still be doing.
+    /// Fails all calls on the session, but keeps the session alive until this process exits. Its ephemeral nodes remain until
+    /// then, so that no other node takes over work that this process may still be doing.
     pub fn abandon(mut self) {
         if let Some(parts) = self.parts.take() {
             parts.abandon();
@@ -154,14 +154,14 @@ impl Drop for Session {
 impl Parts {
     fn abandon(self) {
         let Parts { link, tasks, closing, release } = self;
-        // The leaked handle keeps the session open. Calls in flight drop theirs when they end.
+        // The leaked handle keeps the session open. Calls in flight drop theirs when they return.
         std::mem::forget(link.take_client());
         tracing::warn!(session = %link.session_id(), "ZooKeeper session abandoned");
         link.note("abandon");
         closing.cancel();
         link.publish_closed();
         drop(tasks);
-        // `release` is a plain token: dropping it does not cancel it, so the client's thread goes on.
+        // `release` is a plain token: dropping it does not cancel it, so the client's thread keeps running.
         drop(release);
     }
 }

@@ -17,8 +17,8 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// Number of a session, counted up with each session that this process opens. Shows whether an event is about the
-/// present session or an earlier one.
+/// Sequence number of a session among those that this process has opened. Indicates whether an event concerns the current session
+/// or an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 

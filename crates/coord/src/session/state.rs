@@ -17,12 +17,12 @@ use crate::protection::NewNodes;
 /// State of a ZooKeeper session, as far as this process knows. A disconnected session may still exist on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
-    /// The session is connected. After a reconnect, it was checked that this is still the same session.
+    /// The session is connected. After a reconnect, its identity has been verified.
     Connected {
         /// Time at which the connection was established.
         since: Instant,
-        /// Number of the connection, counted up with each reconnect. After a reconnect, all nodes that are being
-        /// followed are read again.
+        /// Number of the connection, incremented on each reconnect. After a reconnect, all nodes that are being followed are read
+        /// again.
         connection: u64,
     },
     /// The session is not connected, or has reconnected and not yet been checked.
@@ -30,14 +30,14 @@ pub enum LinkState {
         /// Time at which the connection was lost.
         since: Instant,
     },
-    /// The session has ended for good.
+    /// The session has terminated permanently.
     Ended(Ended),
 }
 
-/// Reason why a session has ended.
+/// Reason why a session has terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
-    /// The session expired on the server, or had no connection for so long that it was given up.
+    /// The session expired on the server, or was disconnected for so long that this process considers it expired.
     #[error("the session expired")]
     Expired,
     /// The session was closed or abandoned by this process.
@@ -47,13 +47,13 @@ pub enum Ended {
     /// lost.
     #[error("the session was replaced on reconnect")]
     SessionChanged,
-    /// The server refused the credentials.
+    /// The server rejected the credentials.
     #[error("the session's credentials were rejected")]
     AuthFailed,
 }
 
 impl LinkState {
-    /// Number of the present connection; `None` if the session is not connected.
+    /// Number of the current connection; `None` if the session is not connected.
     pub fn connection(self) -> Option<u64> {
         match self {
             Self::Connected { connection, .. } => Some(connection),
@@ -61,7 +61,7 @@ impl LinkState {
         }
     }
 
-    /// Reason why the session has ended; `None` if it has not.
+    /// Reason why the session has terminated; `None` if it has not.
     pub fn ended(self) -> Option<Ended> {
         match self {
             Self::Ended(ended) => Some(ended),
@@ -83,7 +83,7 @@ pub(super) struct Monitor {
     pub(super) clock: SharedClock,
     pub(super) failpoints: Failpoints,
     pub(super) state: watch::Sender<LinkState>,
-    /// Longest time without a connection before the session is given up. Any longer, and the client might hang in a
+    /// Longest time without a connection before the session is considered expired. Any longer, and the client might hang in a
     /// busy loop (see `runtime`).
     pub(super) give_up: Duration,
     pub(super) closing: CancellationToken,
@@ -91,7 +91,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    /// Watches the connection until the session has ended.
+    /// Watches the connection until the session has terminated.
     pub(super) async fn run(mut self) {
         let ended = tokio::select! {
             biased;
@@ -127,8 +127,8 @@ impl Monitor {
                     }
                 }
             }
-            // While the failpoint holds here, the client knows of the loss and the link does not. Calls submitted
-            // meanwhile wait in the client.
+            // While the failpoint blocks here, the client has detected the loss but the link has not. Calls submitted meanwhile
+            // are queued in the client.
             self.failpoints.record(self.clock.now(), || "reached coord.lost".to_owned());
             self.failpoints.hold("coord.lost").await;
             self.publish(LinkState::Disconnected { since: self.clock.now() });
@@ -151,7 +151,7 @@ impl Monitor {
             tokio::select! {
                 changed = self.client.changed() => state = changed,
                 same = verify => return same.map(|()| state),
-                // Disabled while connected: the verification ends, or the connection is lost.
+                // Disabled while connected: either the verification finishes or the connection is lost.
                 () = &mut give_up, if !connected => return Err(Ended::Expired),
             }
         }
@@ -159,7 +159,7 @@ impl Monitor {
 
     fn publish(&self, state: LinkState) {
         tracing::debug!(session = %self.session, ?state, "connection state changed");
-        // An abandoned link has ended already, and an ended one never changes again.
+        // An abandoned link is already in a terminal state, which never changes.
         self.state.send_if_modified(|current| {
             let open = current.ended().is_none();
             if open {
@@ -214,7 +214,7 @@ fn verify(
                 {
                     return Ok(());
                 }
-                // The connection is being lost: the client's next state decides.
+                // The connection is being lost, so wait for the client's next state.
                 Err(zk::Error::ConnectionLoss) => return std::future::pending().await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to verify the session ID; retrying");

@@ -1,21 +1,19 @@
-//! The write actor: one task per session that carries out all writes that must not be done twice or left with an
-//! unknown outcome.
+//! The write actor: one task per session that executes all writes that must not be applied twice or left with an unknown outcome.
 //!
 //! ```text
-//! queued ──(connected, room)──▶ submitted ──answer──▶ told
+//! queued ──(connected, room)──▶ submitted ──response──▶ reported
 //!    │ caller gone                  │ connection lost
 //!    ▼                              ▼
-//! forgotten           connected again: sync, read back
-//!                       │ done            │ not done
-//!                       ▼                 ▼
-//!                  told, or undone    submitted again, or forgotten
-//!                  if caller gone     if caller gone
+//! discarded           reconnected: sync, read back
+//!                       │ applied             │ not applied
+//!                       ▼                     ▼
+//!                  reported, or undone    resubmitted, or discarded
+//!                  if caller gone         if caller gone
 //! ```
 //!
-//! Submitting again is safe because "not done" is final. The request was sent on a connection that the server has since
-//! closed; `sync` passes the same pipeline as the request would have; and a server that still holds the request no
-//! longer owns the session (`SessionMoved`). A compare-and-set that *was* done and then overwritten is refused as
-//! `BadVersion`.
+//! Resubmitting is safe because "not applied" is final. The request was sent on a connection that the server has since closed;
+//! `sync` passes through the same pipeline as the request would have; and a server that still holds the request no longer owns
+//! the session (`SessionMoved`). A compare-and-set that *was* applied and then overwritten is rejected with `BadVersion`.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -35,11 +33,11 @@ use crate::limit::ClosedConnections;
 use crate::session::{another, backoff, connected, over};
 use crate::{Ended, Limit, Link, LinkState, Stat};
 
-/// Upper bound on writes that are sent before the first of them is answered.
+/// Upper bound on writes that are awaiting a response.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// Size in bytes of the longest request that is sent. Just below ZooKeeper's default limit of 1 MiB, because a server
-/// does not answer a longer request but closes the connection.
+/// Size in bytes of the longest request that is sent. Just below ZooKeeper's default limit of 1 MiB, because a server closes the
+/// connection instead of responding to a longer request.
 const REQUEST_BYTES_MAX: usize = 1_000_000;
 
 /// Upper bound on the bytes that an op adds to a request, apart from its path and data.
@@ -48,10 +46,10 @@ const OP_BYTES: usize = 96;
 /// Upper bound on waiting for [`LinkState`] to show the loss of a connection that the ZooKeeper client has reported.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// A write that is being carried out. Resolves to the paths that other writes may create again from then on.
+/// A write in progress. Resolves to the paths that other writes may create again afterward.
 type Flight = BoxFuture<'static, Vec<String>>;
 
-/// Carries out queued writes until the session has ended. The writes that are left in the queue then fail.
+/// Executes queued writes until the session terminates. Writes that remain in the queue then fail.
 pub(crate) async fn run(link: Link, mut queue: mpsc::Receiver<Request>) {
     let mut state = link.state();
     let mut flights: FuturesUnordered<Flight> = FuturesUnordered::new();
@@ -66,7 +64,7 @@ pub(crate) async fn run(link: Link, mut queue: mpsc::Receiver<Request>) {
             break ended;
         }
         let connected = now.connection().is_some();
-        // Undone first: a caller that has given up may submit the same create again.
+        // Undo first, because a caller that abandoned a write may submit the same create again.
         while let Ok(results) = returned.try_recv() {
             take_back(&link, results, &mut flights, &mut busy);
         }
@@ -92,7 +90,7 @@ pub(crate) async fn run(link: Link, mut queue: mpsc::Receiver<Request>) {
         // A closed reply channel means that the caller no longer waits.
         let _ = request.reply.send(Err(WriteError::Ended(ended)));
     }
-    // This ends soon, because every write is raced against the end of the session.
+    // This finishes promptly, because every write is raced against the termination of the session.
     while flights.next().await.is_some() {}
 }
 
@@ -135,8 +133,8 @@ async fn launch(
     link.failpoints().polled("coord.write");
     let paths = undoable(&request.write);
     busy.extend_from_slice(&paths);
-    // The first poll hands the request to the client. `unconstrained` makes that happen now, whatever tokio's task
-    // budget says, so that requests are sent in the order of the queue.
+    // The first poll hands the request to the client. `unconstrained` makes that happen now, regardless of tokio's task budget,
+    // so that requests are sent in the order of the queue.
     let mut flight: Flight = Box::pin(unconstrained(fly(link.clone(), request, unwanted.clone(), paths)));
     match poll!(&mut flight) {
         Poll::Ready(paths) => release(busy, &paths),
@@ -163,8 +161,8 @@ async fn fly(
     paths
 }
 
-/// Undoes a write that was done too late, after the caller had given up. Until that is finished, no other write may
-/// create the same nodes, because they could be deleted by mistake.
+/// Undoes a write that was applied after its caller abandoned it. Until that is finished, no other write may create the same
+/// nodes, because they could be deleted by mistake.
 fn take_back(
     link: &Link,
     results: Vec<OpResult>,
@@ -184,7 +182,7 @@ fn take_back(
     }));
 }
 
-/// Carries out `write` until its outcome is known or the session has ended.
+/// Executes `write` until its outcome is known or the session terminates.
 async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult>, WriteError> {
     let mut state = link.state();
     let mut closed = ClosedConnections::default();
@@ -205,7 +203,7 @@ async fn drive(link: &Link, write: &Write, reply: &Reply) -> Result<Vec<OpResult
             Err(Refusal::Unanswered) => closed = ClosedConnections::default(),
             Err(Refusal::Ended) => return Err(WriteError::Ended(over(state).await)),
         }
-        // A timeout is no error: some lost answers do not come with a lost connection.
+        // A timeout is not an error: a response can be lost while the connection survives.
         let _ = tokio::time::timeout(NOTICE, another(&mut state, connection)).await;
         let mut backoff = backoff(link.session_id());
         loop {
@@ -255,7 +253,7 @@ fn op_bytes(op: &Op) -> usize {
     OP_BYTES + op.path().len() + data
 }
 
-/// Deletes the ephemeral nodes that a write has created, because its caller had given up before.
+/// Deletes the ephemeral nodes that an abandoned write has created.
 async fn undo(link: &Link, results: Vec<OpResult>) {
     for result in results {
         let OpResult::Created { path, .. } = result else { continue };
@@ -296,9 +294,9 @@ pub(crate) enum Refusal {
         op: usize,
         reason: Rejection,
     },
-    /// The answer was lost, so the transaction may have been committed.
+    /// The response was lost, so the transaction may have been committed.
     Lost,
-    /// Like `Lost`, but the client gave the connection up because nothing arrived.
+    /// Like `Lost`, but the client dropped the connection because it received no data.
     Unanswered,
     Ended,
 }
@@ -346,7 +344,7 @@ pub(crate) async fn commit(
                 OpResult::Created { path, stat: Stat::default() }
             }
             zk::MultiWriteResult::Create { path, stat: invalid } if invalid.is_invalid() => {
-                // The write is done, whether or not this read succeeds.
+                // The write is applied, whether or not this read succeeds.
                 let stat = client.check_stat(&path).await.ok().flatten();
                 OpResult::Created { path, stat: stat.map(Into::into).unwrap_or_default() }
             }
@@ -392,7 +390,7 @@ fn refusal(op: usize, error: zk::Error) -> Refusal {
         zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => {
             return Refusal::Ended;
         }
-        // The client cannot tell whether the request reached the server.
+        // The request may or may not have reached the server.
         zk::Error::ConnectionLoss
         | zk::Error::SessionMoved
         | zk::Error::Timeout

@@ -1,4 +1,4 @@
-//! Conditional writes, whose outcome is read back when the answer is lost.
+//! Conditional writes, whose outcome is read back when the response is lost.
 
 pub(crate) mod actor;
 mod read_back;
@@ -86,13 +86,13 @@ impl Op {
 pub struct Write {
     /// The ops, in the order in which ZooKeeper applies them.
     pub ops: Vec<Op>,
-    /// How to find out whether the write was done if the connection breaks before the answer arrives.
+    /// How to determine whether the write was applied if the connection breaks before the response arrives.
     pub read_back: ReadBack,
-    /// What happens if the write is done after the caller has given up.
+    /// The action to take if the write is applied after the caller has abandoned it.
     pub undo: Undo,
 }
 
-/// How to find out whether a write was done, if the connection broke before the answer arrived.
+/// How to determine whether a write was applied if the connection broke before the response arrived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadBack {
     /// Expects an ephemeral node at `path` that belongs to this session.
@@ -133,12 +133,12 @@ impl ReadBack {
     }
 }
 
-/// What happens to a write that is done after its caller has given up.
+/// The action to take if a write is applied after its caller has abandoned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Undo {
-    /// Nothing: the write stays in force.
+    /// The write remains in effect.
     Keep,
-    /// Ephemeral nodes that the write has created are deleted again. Its other changes stay in force.
+    /// Ephemeral nodes that the write has created are deleted again. Its other changes remain in effect.
     DeleteOwn,
 }
 
@@ -149,9 +149,8 @@ pub enum OpResult {
     Created {
         /// Full path of the node, including the number that the server appends in sequential modes.
         path: String,
-        /// Metadata of the new node; all zero if it is not known. This happens with ZooKeeper 3.8, if a persistent node
-        /// is created together with other ops. It also happens if an answer was lost and the node is gone when it is
-        /// read again.
+        /// Metadata of the new node; all zero if it is not known. This happens with ZooKeeper 3.8, if a persistent node is
+        /// created together with other ops. It also happens if a response was lost and the node is gone when it is read again.
         stat: Stat,
     },
     /// The data was replaced.
@@ -168,7 +167,7 @@ pub enum OpResult {
 /// Reason why a write failed, or may have failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// ZooKeeper refused the write, and none of its ops was done.
+    /// ZooKeeper rejected the write, and none of its ops was applied.
     #[error("the write was rejected: operation {op} failed because {reason}")]
     Rejected {
         /// Index of the failed op, from 0.
@@ -176,17 +175,17 @@ pub enum WriteError {
         /// Reason why the op failed.
         reason: Rejection,
     },
-    /// The time limit has passed, and nobody knows yet whether the write was done. It may still be done later;
-    /// [`Write::undo`] says what happens then.
+    /// The write timed out, and its outcome is unknown. It may still be applied later; [`Write::undo`] determines what happens
+    /// then.
     #[error("the outcome of the write is unknown: ZooKeeper did not respond in time")]
     Unknown,
-    /// The session ended before the outcome was known. If the write was done, its ephemeral nodes have ended with the
+    /// The session terminated before the outcome was known. If the write was applied, its ephemeral nodes are deleted with the
     /// session.
     #[error("the outcome of the write is unknown: {0}")]
     Ended(Ended),
 }
 
-/// Reason why ZooKeeper refused a write.
+/// Reason why ZooKeeper rejected a write.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// The node to create exists already.
@@ -215,19 +214,18 @@ pub enum Rejection {
 /// A write in the queue, with the channel for its result.
 pub(crate) struct Request {
     pub(crate) write: Write,
-    /// Channel for the result. It is closed if the caller has given up.
+    /// Channel for the result. Closed if the caller has abandoned the write.
     pub(crate) reply: Reply,
 }
 
 pub(crate) type Reply = oneshot::Sender<Result<Done, WriteError>>;
 
-/// Results of a finished write on their way to the caller. If the caller gives up before taking them, the drop of this
-/// value makes sure that the write is undone.
+/// Results of a finished write in transit to the caller. If the caller abandons the write before receiving them, dropping this
+/// value undoes the write.
 #[derive(Debug)]
 pub(crate) struct Done {
     results: Vec<OpResult>,
-    /// Channel for results that nobody took, whose writes have to be undone. `None` if the write stays in force in any
-    /// case.
+    /// Channel for unclaimed results, whose writes have to be undone. `None` if the write remains in effect regardless.
     unwanted: Option<mpsc::Sender<Vec<OpResult>>>,
 }
 
@@ -241,7 +239,7 @@ impl Done {
 impl Drop for Done {
     fn drop(&mut self) {
         let Some(unwanted) = self.unwanted.take() else { return };
-        // A closed queue means that the session has ended, which deletes the ephemeral nodes.
+        // A closed queue means that the session has terminated, which deletes the ephemeral nodes.
         if let Err(TrySendError::Full(results)) = unwanted.try_send(std::mem::take(&mut self.results)) {
             tracing::error!(
                 ?results,
@@ -251,7 +249,7 @@ impl Drop for Done {
     }
 }
 
-/// Queue of the writes to be carried out on a session.
+/// Queue of the writes to execute on a session.
 #[derive(Clone, Debug)]
 pub(crate) struct Submissions(mpsc::Sender<Request>);
 
@@ -261,8 +259,8 @@ impl Submissions {
         (Self(sender), receiver)
     }
 
-    /// Puts the write into the queue at once, before the future is polled. So writes keep the order of the calls,
-    /// unless the queue is full.
+    /// Enqueues the write immediately, before the future is polled, so that writes keep the order of the calls unless the queue
+    /// is full.
     pub(crate) fn submit(
         &self,
         write: Write,
@@ -286,7 +284,7 @@ impl Submissions {
             };
             match tokio::time::timeout(within, exchange).await {
                 Ok(Some(result)) => result.map(Done::accept),
-                // The actor ends only with its session.
+                // The actor exits only when its session terminates.
                 Ok(None) => Err(WriteError::Ended(state.borrow().ended().unwrap_or(Ended::Closed))),
                 Err(_) => match state.borrow().ended() {
                     Some(ended) => Err(WriteError::Ended(ended)),

@@ -1,9 +1,9 @@
-//! Reads back whether a write was done, after its answer was lost and the session has reconnected.
+//! Determines whether a write was applied, after its response was lost and the session has reconnected.
 
 use super::{Mode, Op, OpResult, ReadBack, Write, next_version};
 use crate::{CallError, CallFailure, Link, SessionId, Stat};
 
-/// Whether a write was done whose answer was lost.
+/// The outcome of a write whose response was lost.
 #[derive(Debug)]
 pub(super) enum WriteOutcome {
     Done(Vec<OpResult>),
@@ -54,8 +54,8 @@ fn owned(stat: Option<Stat>, ours: SessionId) -> bool {
     stat.is_some_and(|stat| stat.ephemeral_owner == Some(ours))
 }
 
-/// Reconstructs the result of `op`, whose answer was lost, from the data that can be read now. `found` is the path of
-/// the node that shows that the write was done.
+/// Reconstructs the result of `op`, whose response was lost, from the data that can be read now. `found` is the path of the node
+/// that shows that the write was applied.
 async fn result(link: &Link, op: &Op, found: &str) -> Result<OpResult, CallError> {
     Ok(match op {
         Op::Create { path, mode: Mode::EphemeralSequential | Mode::PersistentSequential, .. } => {

@@ -1,6 +1,5 @@
-//! The traps of the real client that this crate works around, each on the keeper and on a real ZooKeeper: they agree. A
-//! failure here is news: the client or a server has changed, and the workaround that it names may have become
-//! unnecessary, or insufficient.
+//! Pitfalls of the real client that this crate works around, each tested on both the keeper and a real ZooKeeper. A failure means
+//! that the client or a server has changed, and that the named workaround may have become unnecessary or insufficient.
 use std::time::Duration;
 
 use harness::{Flow, Proxy, until};
@@ -9,7 +8,7 @@ use zookeeper_client as zk;
 const SOON: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each canary as a test on either server.
+/// Generates a test of each canary for both servers.
 macro_rules! on_both {
     ($($canary:ident)*) => {
         mod on_the_keeper {
@@ -43,8 +42,8 @@ async fn connect(hosts: &str) -> zk::Client {
     connect_for(hosts, TIMEOUT).await
 }
 
-/// Somebody beside the client under test, who has time: a server that starts up on a busy machine may stand still for
-/// longer than a short session waits.
+/// Connects an observer with a long session timeout, because a server that is starting on a busy machine may stall for longer
+/// than a short one.
 async fn witness(hosts: &str) -> zk::Client {
     connect_for(hosts, SOON).await
 }
@@ -67,7 +66,7 @@ async fn reached(state: &mut zk::StateWatcher, wanted: zk::SessionState) {
     tokio::time::timeout(SOON, reached).await.unwrap_or_else(|_| panic!("the client is not {wanted}"));
 }
 
-/// Hence: one-shot watches only, and after every reconnect `sync` and read again.
+/// Workaround: use only one-shot watches, and `sync` and read again after every reconnect.
 async fn persistent_watches_die_at_a_reconnect_and_one_shot_watches_do_not(hosts: &str) {
     let proxy = Proxy::start(hosts).await;
     let (client, other) = (connect(&proxy.hosts()).await, witness(hosts).await);
@@ -87,14 +86,14 @@ async fn persistent_watches_die_at_a_reconnect_and_one_shot_watches_do_not(hosts
         persistent(&other, &format!("{path}/after")).await;
         persistent(&other, &format!("/one-shot{path}")).await;
         tokio::time::timeout(SOON, one_shot.changed()).await.expect("a one-shot watch survives");
-        // The server sends events in order, so the other watch's would have come by now.
+        // The server sends events in order, so the other watch's event would have arrived by now.
         client.sync("/").await.unwrap();
         let heard = async { while watch.changed().await.event_type == zk::EventType::Session {} };
         assert!(tokio::time::timeout(Duration::from_millis(300), heard).await.is_err(), "{mode:?} survived");
     }
 }
 
-/// Hence: the write actor submits only while connected, and undoes.
+/// Workaround: the write actor submits only while connected, and undoes abandoned writes.
 async fn writes_made_while_disconnected_are_done_later_whoever_has_given_up(hosts: &str) {
     let proxy = Proxy::start(hosts).await;
     let (client, other) = (connect(&proxy.hosts()).await, witness(hosts).await);
@@ -116,7 +115,7 @@ async fn writes_made_while_disconnected_are_done_later_whoever_has_given_up(host
     }
 }
 
-/// Hence: a uuid in the name, and reading back by it.
+/// Workaround: put a UUID in the name, and use it to read the node back.
 async fn a_lost_answer_to_a_sequential_create_is_not_resolved(hosts: &str) {
     let proxy = Proxy::start(hosts).await;
     let (client, other) = (connect(&proxy.hosts()).await, witness(hosts).await);
@@ -136,7 +135,7 @@ async fn a_lost_answer_to_a_sequential_create_is_not_resolved(hosts: &str) {
     assert_eq!(other.list_children("/members").await.unwrap().len(), 2, "the retry has created a second one");
 }
 
-/// Hence: after every reconnect the session is recognised by what it creates.
+/// Workaround: after every reconnect, identify the session by the owner of a node that it creates.
 async fn another_session_is_accepted_silently(hosts: &str) {
     let proxy = Proxy::start(hosts).await;
     let client = connect(&proxy.hosts()).await;
@@ -151,7 +150,7 @@ async fn another_session_is_accepted_silently(hosts: &str) {
     assert_eq!(client.session_id().0, before, "the client does not know");
 }
 
-/// Hence: an ephemeral that a `multi` created is looked at once more.
+/// Workaround: read the metadata of an ephemeral node after a `multi` has created it.
 async fn a_multi_does_not_report_what_it_created(hosts: &str) {
     let client = connect(hosts).await;
     let mut writer = client.new_multi_writer();
@@ -163,7 +162,7 @@ async fn a_multi_does_not_report_what_it_created(hosts: &str) {
     );
 }
 
-/// Hence: an own lease on an own clock.
+/// Workaround: maintain a lease on the local clock.
 async fn the_server_expires_a_session_before_its_client_knows(hosts: &str) {
     let proxy = Proxy::start(hosts).await;
     let (client, other) = (connect(&proxy.hosts()).await, witness(hosts).await);

@@ -1,4 +1,4 @@
-//! What the tests against a coordination service share.
+//! Shared helpers for tests against a coordination service.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use coord::{
 };
 use harness::until;
 
-/// The session timeout of the tests: four ticks of what the harness starts.
+/// The session timeout of the tests: four ticks of the harness's servers.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const SOON: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ pub(crate) fn layout() -> Layout {
     Layout::new("/test/taskd")
 }
 
-/// A session with the skeleton in place.
+/// Opens a session and creates the base nodes of the layout.
 pub(crate) async fn session(hosts: impl Into<String>) -> Session {
     let runtime = ClientRuntime::start().expect("threads can be started");
     let session = Session::connect(&options(hosts), runtime, BootClock::shared())
@@ -37,7 +37,7 @@ pub(crate) async fn session(hosts: impl Into<String>) -> Session {
     session
 }
 
-/// A disk that is busy with others may take longer than a call of these tests.
+/// Creates the base nodes. Retries, because a busy disk may exceed the call deadline of these tests.
 pub(crate) async fn skeleton(link: &Link) {
     until("the skeleton is there", SOON * 3, async || layout().ensure(link).await.ok()).await;
 }
@@ -46,7 +46,7 @@ pub(crate) fn create(path: &str, mode: Mode) -> Op {
     Op::Create { path: path.to_owned(), data: Vec::new(), mode }
 }
 
-/// A write that creates one ephemeral.
+/// Returns a write that creates one ephemeral node.
 pub(crate) fn ephemeral(path: &str) -> Write {
     Write {
         ops: vec![create(path, Mode::Ephemeral)],
@@ -77,7 +77,7 @@ pub(crate) async fn absent(link: &Link, path: &str) {
     .await;
 }
 
-/// Another term begins: the fence of its writes.
+/// Starts a new term and returns its fence.
 pub(crate) async fn elect(link: &Link) -> Fence {
     let epoch_path = layout().epoch();
     let version =
@@ -85,7 +85,7 @@ pub(crate) async fn elect(link: &Link) -> Fence {
     let data = format!("for the term after {version}").into_bytes();
     let set = Op::Set { path: epoch_path.clone(), data: data.clone(), version: Some(version) };
     let read_back = ReadBack::Data { path: epoch_path.clone(), data };
-    // A disk that is busy with others may take long; nothing is proved by how long.
+    // The timeout is generous because a busy disk may be slow, and the duration is not under test.
     link.write(Write { ops: vec![set], read_back, undo: Undo::Keep }, SOON * 3)
         .await
         .expect("nobody else writes it");

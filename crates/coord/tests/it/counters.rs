@@ -138,7 +138,8 @@ async fn leases_are_renewed(link: &Link) {
     }
 }
 
-/// Sends the xids that `zookeeper-client` uses around its overflow. Its counter is private, so this test speaks the protocol itself.
+/// Sends the xids that `zookeeper-client` uses around its overflow. Its counter is private, so this test uses the wire protocol
+/// directly.
 async fn request_numbers_restart(server: &str) {
     const SET_DATA: i32 = 5;
     let mut stream = TcpStream::connect(server).await.unwrap();

@@ -1,4 +1,4 @@
-//! Three servers: the loss of one, the leading one included, costs a session nothing.
+//! A session survives the loss of any one of three servers, including the leader.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn a_session_and_its_writes_survive_the_leading_server() {
     let leader = ensemble.leader().await;
     let writes = (0..20).map(|n| link.write(ephemeral(&format!("/test/{n}")), SOON * 2)).collect::<Vec<_>>();
     ensemble.servers[leader].kill().await;
-    // Each was done, before the crash or after: none twice, or it would be refused as NodeExists.
+    // Each write was applied exactly once, before or after the crash. A duplicate would be rejected with `NodeExists`.
     for (n, write) in writes.into_iter().enumerate() {
         let done = write.await;
         assert!(done.is_ok(), "write {n}: {done:?}");

@@ -49,7 +49,7 @@ async fn a_node_before_during_and_after_a_disconnect() {
     proxy.heal();
     assert_eq!(next().await, Ok(Some(b"3".to_vec())), "a change made while away is seen");
 
-    // A wait that is dropped loses nothing, and the watch works after the reconnect.
+    // Canceling a wait loses no change, and the watch works after the reconnect.
     assert!(tokio::time::timeout(Duration::from_millis(50), next()).await.is_err());
     delete(&other.link(), "/test/node").await;
     assert_eq!(next().await, Ok(None));

@@ -1,4 +1,4 @@
-//! Several authorities behind one prober: proved together, ended one by one, and nothing written while there is none.
+//! Several leases with one prober: renewed together, lost individually, and no writes while the group is empty.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn write(link: &Link, ops: Vec<Op>, gone: &str) {
     link.write(Write { ops, read_back, undo: Undo::Keep }, SOON).await.expect("it can be written");
 }
 
-/// Takes a service: its holder, and its term's next version.
+/// Acquires a service by creating its holder node and incrementing the version of its term node.
 async fn take(link: &Link, group: &GroupLease, name: &str) -> Hold {
     let (holder, term) = (format!("/test/{name}-holder"), format!("/test/{name}-term"));
     link.ensure(&term).await.expect("it can be created");
@@ -49,7 +49,7 @@ async fn lost(hold: &Hold) -> String {
     reason
 }
 
-/// The first commit of a probe that was sent after this call.
+/// Waits until a probe sent after this call commits, and returns the time at which it was sent.
 async fn commit(group: &GroupLease) -> Instant {
     commit_after(group, BootClock.now()).await
 }
@@ -83,7 +83,7 @@ async fn nothing_is_written_while_nothing_is_held() {
     assert!(hold.flag.holds());
     commit(&group).await;
     drop(hold);
-    // One may be on its way; it is answered before a read that is asked later.
+    // A probe may be in flight. It completes before any later read.
     link.sync("/").await.unwrap();
     let before = probes(&link).await;
     assert!(before >= 0);
@@ -107,7 +107,7 @@ async fn what_is_gone_ends_one_hold_and_the_others_go_on() {
         assert!(hold.flag.proved_until() >= sent + timing(&link).term());
     }
 
-    // Somebody deletes a holder.
+    // Another session deletes a holder.
     let delete = Op::Delete { path: "/test/a-holder".into(), version: None };
     let deleted = BootClock.now();
     write(&other, vec![delete], "/test/a-holder").await;
@@ -121,7 +121,7 @@ async fn what_is_gone_ends_one_hold_and_the_others_go_on() {
         (c.flag.proved_until(), true)
     );
 
-    // And creates it again, as who takes it over does: in the same version, which only the term tells apart.
+    // A takeover recreates the holder with the same version, so only the term node reveals it.
     write(
         &other,
         vec![
@@ -143,7 +143,7 @@ async fn what_is_gone_ends_one_hold_and_the_others_go_on() {
     witness.close(SOON).await.unwrap();
 }
 
-/// With a period so long that what comes sooner was not the period's.
+/// The period is so long that every probe in this test must have been triggered by a change to the group.
 #[tokio::test]
 async fn who_comes_and_who_is_left_is_proved_at_once() {
     let coordinator = harness::coordinator().await;
@@ -154,12 +154,12 @@ async fn who_comes_and_who_is_left_is_proved_at_once() {
     let slow = LeaseTiming { timeout: long * 2, margin: long, period: Duration::from_secs(30) };
     let group = GroupLease::start(link.clone(), probe(), slow, BootClock::shared());
     let since = BootClock.now();
-    // The first probe finds no node to write to, the second does.
+    // The first probe finds the probe node missing, and the second succeeds.
     let a = take(&link, &group, "a").await;
     let proved = commit_after(&group, since).await;
     let b = take(&link, &group, "b").await;
     commit_after(&group, proved).await;
-    // The probe for the one that comes stumbles over one that is gone, and proves neither it nor the rest.
+    // The probe for the new hold fails on the deleted holder, so it renews none of the holds.
     write(
         &witness.link(),
         vec![Op::Delete { path: "/test/a-holder".into(), version: None }],
@@ -190,7 +190,7 @@ async fn a_hold_that_is_dropped_is_not_checked_any_more() {
     let (flag, mut states) = (a.flag.clone(), a.states.clone());
     drop(a);
     assert!(!flag.holds(), "at once");
-    // The release, on the same connection: no probe that is sent from now on may stumble over it.
+    // Delete the holder on the same connection. No later probe may fail because of it.
     write(&link, vec![Op::Delete { path: "/test/a-holder".into(), version: Some(0) }], "/test/a-holder")
         .await;
     let version = probes(&link).await;
@@ -203,7 +203,7 @@ async fn a_hold_that_is_dropped_is_not_checked_any_more() {
     assert!(probes(&link).await > version);
     let lost = states.wait_for(|state| matches!(state, LeaseState::Lost { .. })).await.unwrap().clone();
     assert_eq!(lost, LeaseState::Lost { reason: "the lease was released".into() });
-    // Without its owner nothing is held.
+    // Dropping the group revokes its holds.
     let flag = b.flag.clone();
     drop(group);
     assert!(!flag.holds());

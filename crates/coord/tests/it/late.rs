@@ -1,8 +1,8 @@
-//! Late writes: what was sent, or queued, for a caller that is gone by the time it is executed.
+//! Late writes: requests that are executed after their caller has stopped waiting.
 //!
-//! Each scenario is a function of the faults that are switched on, which returns what it saw or, as an error, which
-//! promise was broken. So the same function proves both: as it is, the crate keeps the promise (`holds_…`); with a
-//! protection taken out, it does not, and the scenario notices (`finds_planted_…`).
+//! Each scenario takes the enabled faults, and returns its observations or the guarantee that was violated. The same function
+//! therefore shows both that the crate keeps the guarantee (`holds_…`), and that the scenario detects a removed protection
+//! (`finds_planted_…`).
 
 mod lease;
 mod log;
@@ -18,19 +18,19 @@ use tokio::time::Instant;
 
 use crate::common::options;
 
-/// For whatever is to come, on a busy machine.
+/// Timeout for expected events, long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// For what a broken protection keeps from coming. Anything else is there within fractions of this.
+/// Timeout for events that a planted bug prevents. Without the bug, they take a fraction of this time.
 pub(crate) const LIMIT: Duration = Duration::from_secs(8);
 
-/// The faults of a scenario: the bug, if one is planted, and what else it asks for.
+/// Returns the failpoints of a scenario: the planted bug, if any, and `points`.
 pub(crate) fn faults(bug: Option<Bug>, points: &str) -> Failpoints {
     let plant = bug.map(|bug| format!("plant:{};", bug.name())).unwrap_or_default();
     Failpoints::parse(&format!("{plant}{points}")).unwrap()
 }
 
-/// A session with faults, and the skeleton in place.
+/// Opens a session with failpoints and creates the base nodes.
 pub(crate) async fn session(hosts: impl Into<String>, failpoints: &Failpoints) -> Session {
     let options = Options { failpoints: failpoints.clone(), ..options(hosts) };
     let runtime = ClientRuntime::start().unwrap();
@@ -39,7 +39,7 @@ pub(crate) async fn session(hosts: impl Into<String>, failpoints: &Failpoints) -
     session
 }
 
-/// Asks again and again; an error if there is no answer `within`.
+/// Polls `ask` until it returns a value. Fails if there is none `within` the given time.
 pub(crate) async fn within<T>(
     what: &str,
     within: Duration,
@@ -55,8 +55,8 @@ pub(crate) async fn within<T>(
     }
 }
 
-/// Waits until the client has lost its connection and the link does not know: what is submitted now waits in the
-/// client for the next connection.
+/// Waits until the client has lost its connection but the link has not noticed. Requests submitted now are queued in the client
+/// for the next connection.
 pub(crate) async fn lost_unnoticed(failpoints: &Failpoints) {
     harness::until("the client has lost its connection", PATIENCE, async || {
         failpoints.history().iter().any(|fact| fact.ends_with("reached coord.lost")).then_some(())
@@ -64,7 +64,7 @@ pub(crate) async fn lost_unnoticed(failpoints: &Failpoints) {
     .await;
 }
 
-/// Waits for another connection than the `last`, and until the server has executed what the client had queued for it.
+/// Waits for a connection newer than `last`, and until the server has executed the requests that the client had queued.
 pub(crate) async fn back_after(link: &Link, last: u64) {
     let mut state = link.state();
     let back = state.wait_for(|state| state.connection().is_some_and(|connection| connection > last));
@@ -72,7 +72,7 @@ pub(crate) async fn back_after(link: &Link, last: u64) {
     harness::until("the session answers", PATIENCE, async || link.sync("/").await.ok()).await;
 }
 
-/// The number of the present connection.
+/// Returns the number of the current connection.
 pub(crate) fn connection(link: &Link) -> u64 {
     link.state().borrow().connection().expect("it is connected")
 }

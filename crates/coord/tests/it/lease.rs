@@ -1,4 +1,4 @@
-//! The lease: held by committed probes alone, and ended before the server ends the session.
+//! The lease is renewed only by committed probes, and expires before the server expires the session.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn timing(link: &Link) -> LeaseTiming {
     LeaseTiming::new(TIMEOUT, Duration::from_millis(600), Duration::from_millis(500))
 }
 
-/// Takes `/test/leader` and a lease on it.
+/// Creates `/test/leader` and starts a lease on it.
 async fn claim(link: &Link, clock: SharedClock) -> Lease {
     claim_with(link, clock, timing(link)).await
 }
@@ -66,7 +66,7 @@ async fn it_lapses_before_the_server_expires_the_session_and_comes_back() {
     let lease = claim(&link, BootClock::shared()).await;
     let flag = lease.flag();
     state(&lease, "held", |state| *state == LeaseState::Held).await;
-    // Answers are held, so nothing is proved, although the server commits every probe.
+    // Responses are stalled, so the lease is not renewed although the server commits every probe.
     proxy.set(|faults| faults.to_client = Flow::Stall);
     state(&lease, "lapsed", |state| *state == LeaseState::Lapsed).await;
     assert!(!flag.holds());
@@ -78,7 +78,7 @@ async fn it_lapses_before_the_server_expires_the_session_and_comes_back() {
     proxy.cut();
     state(&lease, "held again", |state| *state == LeaseState::Held).await;
     assert!(flag.holds());
-    // Now nothing arrives: the lease ends first, then the server ends the session.
+    // With all traffic dropped, the lease expires first, and then the server expires the session.
     proxy.blackhole();
     let blackout = BootClock.now();
     until("the lease has ended", SOON, async || (!flag.holds()).then_some(())).await;
@@ -159,7 +159,7 @@ async fn a_gap_in_the_clock_and_giving_up() {
     })
     .await;
     assert!(flag.holds());
-    // Shorter than what is left of the lease, and still nothing counts that was proved before.
+    // The jump is shorter than the remaining lease, but still invalidates all earlier probes.
     clock.0.fetch_add(1_000_000_000, std::sync::atomic::Ordering::SeqCst);
     assert!(!flag.holds(), "a gap drops authority first");
     until("it is proved anew", SOON, async || flag.holds().then_some(())).await;

@@ -1,4 +1,4 @@
-//! The task log on a coordination service: cut connections, other terms, a killed server.
+//! The task log on a coordination service, with broken connections, competing terms and a killed server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +41,8 @@ async fn cut_connections_lose_and_reorder_nothing() {
     let (log, live) = term(&cut.link(), LogOptions::default()).await;
     assert_eq!(live, []);
 
-    // Twelve cuts in the middle of the traffic; before every second one the answers are lost for a while, so that
-    // what was sent has been done.
+    // Break the connection twelve times under load. Before every second break, drop responses for a while, so that some
+    // unconfirmed segments have been written.
     let mut model = BTreeMap::new();
     let mut revision = 0;
     for round in 0..12 {
@@ -66,7 +66,7 @@ async fn cut_connections_lose_and_reorder_nothing() {
             assert_eq!(done(commit).await, Ok(()), "round {round}");
         }
     }
-    // The last cut may have come behind the last answer.
+    // The last break may have happened after the last response.
     let mut state = cut.link().state();
     let often =
         |state: &LinkState| matches!(state, LinkState::Connected { connection, .. } if *connection > 6);
@@ -137,7 +137,7 @@ async fn what_was_confirmed_survives_a_killed_server() {
     }
     let after_first_failure = fates.iter().skip_while(|fate| fate.is_ok());
     assert!(after_first_failure.clone().all(|fate| fate.is_err()), "commits resolve in order");
-    // The session either lived on or ended; both are fine, and said.
+    // The session may have survived or expired. An expiry must be reported.
     if confirmed < 5000 {
         assert_eq!(*handle.failure().borrow(), Some(LogFailure::SessionEnded));
     }
@@ -165,7 +165,7 @@ async fn the_log_stays_small_and_keeps_what_counts() {
     for key in 0..100 {
         done(handle.append(put(key, 1, vec![9; 300])).unwrap()).await.unwrap();
     }
-    // Ten times the budget, through one key.
+    // Write ten times the budget to one key.
     for revision in 1..=10_000 {
         let commit =
             until("room", SOON, async || handle.append(put(1000, revision, vec![8; 1000])).ok()).await;
@@ -200,7 +200,7 @@ async fn bodies_are_kept_while_they_are_referred_to() {
     handle.delete_body(&deleted).await.unwrap();
     assert!(matches!(handle.get_body(&deleted).await, Err(BodyError::Missing(_))));
 
-    // Across a cut that takes the answers with it.
+    // Store a body across a disconnection that loses the responses.
     proxy.set(|faults| faults.to_client = Flow::Drop);
     let writing = tokio::join!(handle.put_body(4, data.clone()), async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -240,7 +240,7 @@ async fn the_loss_of_the_leading_server_leaves_no_hole() {
     ensemble.servers[leader].kill().await;
     let mut confirmed = 300;
     for commit in commits {
-        // An election may take longer than a session lives; then the rest is not known, and said so.
+        // An election may outlast the session. The remaining commits then resolve with an error.
         confirmed += usize::from(tokio::time::timeout(SOON * 3, commit).await.expect("it resolves").is_ok());
     }
     let after = session(ensemble.hosts()).await;

@@ -1,6 +1,6 @@
-//! What the other crates see of ZooKeeper, on live servers: the keeper, or real ensembles on request.
+//! Tests of the crate's public API against live servers: the keeper, or real ZooKeeper ensembles on request.
 //!
-//! One program, since each one takes its time to be built.
+//! All tests share one binary to reduce build time.
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it stands, in its helpers too")]
 

@@ -1,5 +1,5 @@
-//! ZooKeeper behind a name: a name server that is down, an address that nobody answers at, a hosts file. In a network and
-//! mount namespace of its own, so it needs root.
+//! Resolving ZooKeeper by name, with an unavailable name server, an unresponsive address and a hosts file. Runs in separate
+//! network and mount namespaces, so it needs root.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -13,16 +13,16 @@ use coord::{ClientRuntime, ConnectError, Options, Session};
 use harness::{Keeper, Zoo};
 use nix::sched::{CloneFlags, unshare};
 
-/// Where the server is.
+/// The address of the ZooKeeper server.
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
 
-/// Where the name server is.
+/// The address of the name server.
 const NAMES: &str = "10.99.0.53";
 
-/// Packets to these are lost: the interface behind which they should be drops them.
+/// Addresses whose packets are dropped by the interface that they are routed to.
 const DEAD: [&str; 2] = ["10.99.1.66", "fd99::66"];
 
-/// A dead name server costs the resolver 5 s, and a dead address the client 1.6 s at a try.
+/// A dead name server costs the resolver 5 s, and a dead address the client 1.6 s per attempt.
 const SOON: Duration = Duration::from_secs(20);
 
 fn run(program: &str, args: &[&str]) {
@@ -30,7 +30,7 @@ fn run(program: &str, args: &[&str]) {
     assert!(done.success(), "{program} {args:?}");
 }
 
-/// Moves this thread, and whatever it starts, to a machine of its own with these files for its resolver.
+/// Moves this thread and its descendants into new network and mount namespaces with the given resolver configuration.
 fn own_machine(dir: &Path, name_servers: &[&str], hosts: &str) -> bool {
     let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     if !nix::unistd::Uid::effective().is_root() || unshare(own).is_err() {
@@ -58,13 +58,13 @@ fn own_machine(dir: &Path, name_servers: &[&str], hosts: &str) -> bool {
     run("ip", &["address", "add", "10.99.1.1/24", "dev", "void"]);
     run("ip", &["address", "add", "fd99::1/64", "dev", "void", "nodad"]);
     for address in DEAD {
-        // Known, so that nobody says that there is no such neighbour.
+        // A static neighbor entry prevents a "host unreachable" error.
         run("ip", &["neighbour", "add", address, "lladdr", "02:00:00:00:00:66", "dev", "void"]);
     }
     true
 }
 
-/// Answers for the name `zk`: first the dead addresses, then the server's. Ends with the value.
+/// A name server that resolves `zk` to the dead addresses, followed by the server's. Stops when dropped.
 struct NameServer {
     ends: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -95,7 +95,7 @@ impl Drop for NameServer {
     }
 }
 
-/// A reply to a query of one question, as RFC 1035 has it.
+/// Builds the response to a query with one question, according to RFC 1035.
 fn answer(query: &[u8]) -> Vec<u8> {
     let name = query[12..].iter().position(|byte| *byte == 0).expect("the name ends") + 13;
     let (question, kind) = (&query[12..name + 4], query[name + 1]);
@@ -119,7 +119,7 @@ fn answer(query: &[u8]) -> Vec<u8> {
     reply
 }
 
-/// Opens a session as a node does, again and again; returns how long it took.
+/// Retries opening a session, as a node does, and returns the elapsed time.
 async fn joins(runtime: &Arc<ClientRuntime>, hosts: &str) -> Duration {
     let options = Options::new(hosts, "/taskd");
     let began = Instant::now();
@@ -161,7 +161,7 @@ fn the_first_name_server_is_down_too() {
     test(&[DEAD[0], NAMES], "", async |runtime, server| {
         let hosts = format!("zk:{}", server.port());
         joins(&runtime, &hosts).await;
-        // What was found is kept: the next sessions wait for no name server, and for no dead address.
+        // The result is cached, so later sessions wait neither for a name server nor for a dead address.
         for _ in 0..3 {
             let took = joins(&runtime, &hosts).await;
             assert!(took < Duration::from_millis(1_500), "{took:?}");

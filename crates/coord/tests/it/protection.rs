@@ -1,4 +1,4 @@
-//! Credentials reach a cluster that was open: its sessions follow its record, and everything is protected, or opened again.
+//! Adding credentials to an open cluster: sessions follow the ACL of the cluster record, and all nodes are protected or reopened.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ async fn an_open_cluster_is_protected_and_opened_again() {
     );
     assert_eq!(open_node(&ours.link(), &layout).await.unwrap().as_deref(), Some("/test/taskd"));
 
-    // The record decides for sessions that exist and for new ones.
+    // The record's ACL applies to both existing and new sessions.
     let link = ours.link();
     let refused = change_access(&link, &layout, Access::Credentials, |_| {}).await;
     assert_eq!(refused, Err(AccessError::Overruled), "the record is still open");
@@ -57,7 +57,7 @@ async fn an_open_cluster_is_protected_and_opened_again() {
     let again = change_access(&link, &layout, Access::Credentials, |_| {}).await.unwrap();
     assert_eq!(again.changed, 0);
 
-    // Other credentials can neither read nor open.
+    // A session with other credentials can neither read the record nor open it to all clients.
     let wrong = member(&hosts, "wrong", &other).await;
     assert!(!other.is_open());
     let foreign = wrong.link().set_access(&layout.cluster(), Access::Everybody).await;

@@ -1,4 +1,4 @@
-//! A session: deadlines, its end, and whose it is.
+//! Session deadlines, termination and identity.
 
 use std::time::{Duration, Instant};
 
@@ -115,7 +115,7 @@ async fn abandoned_sessions_and_dropped_ones_go_on() {
 async fn nobody_there() {
     let proxy = Proxy::start("127.0.0.1:1").await;
     let runtime = ClientRuntime::start().unwrap();
-    // The proxy takes connections and closes them, as a private keeper does.
+    // The proxy accepts connections and closes them, as a private keeper does.
     let rows = [
         (proxy.hosts(), "run taskd as root or as the keeper's user"),
         ("127.0.0.1:1".to_owned(), "check that a quorum"),
@@ -139,7 +139,7 @@ async fn a_session_that_comes_too_late_is_closed() {
     let runtime = ClientRuntime::start().unwrap();
     let options = options(proxy.hosts());
     let connect = Session::connect(&options, runtime.clone(), BootClock::shared());
-    // The server has opened the session, the client does not know it yet, and the caller gives up.
+    // The caller times out after the server has opened the session, but before the client receives the response.
     assert!(tokio::time::timeout(Duration::from_millis(300), connect).await.is_err());
     let sessions = async || {
         let answer = coordinator.ask("mntr").await?;
@@ -147,7 +147,7 @@ async fn a_session_that_comes_too_late_is_closed() {
     };
     until("the session is there", SOON, async || (sessions().await? == 1).then_some(())).await;
     proxy.heal();
-    // Less than the session timeout, so this is a close and no expiry.
+    // Less than the session timeout, so the session must have been closed and cannot have expired.
     let closing = Duration::from_millis(1200);
     until("the session is closed", closing, async || (sessions().await? == 0).then_some(())).await;
     assert!(runtime.shutdown(SOON).await, "the client's thread has ended");
@@ -234,7 +234,7 @@ async fn what_is_created_with_credentials_is_ours_alone() {
 async fn a_timeout_that_leaves_no_lease_is_refused() {
     let coordinator = harness::coordinator().await;
     let runtime = ClientRuntime::start().unwrap();
-    // What the harness starts grants at most 10 s.
+    // The harness's servers grant at most 10 s.
     let greedy = coord::Options {
         session_timeout: Duration::from_secs(30),
         margin: Duration::from_secs(12),
@@ -254,7 +254,7 @@ async fn a_server_that_cannot_open_a_session_now_is_asked_again() {
         while let Ok((mut stream, _)) = server.accept().await {
             let mut request = [0; 256];
             let _ = stream.read(&mut request).await;
-            // A ConnectResponse without a session: protocol 0, timeout 0, id 0, an empty password, not read-only.
+            // A `ConnectResponse` without a session: protocol 0, timeout 0, ID 0, an all-zero password, not read-only.
             let mut answer = vec![0, 0, 0, 37];
             answer.extend([0; 16]);
             answer.extend([0, 0, 0, 16]);

@@ -1,4 +1,4 @@
-//! Debian's ZooKeeper as people set it up: with quotas, a smaller `jute.maxbuffer`, a longer tick, local sessions.
+//! Debian's ZooKeeper with non-default settings: quotas, a smaller `jute.maxbuffer`, a longer tick and local sessions.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn connect(hosts: &str, root: &str, auth: Option<&str>) -> Session {
     Session::connect(&options, runtime, BootClock::shared()).await.unwrap()
 }
 
-/// A term on a root of its own.
+/// Opens the log for a term under `root`.
 async fn log(link: &Link, root: &str) -> TaskLog {
     let layout = Layout::new(root);
     layout.ensure(link).await.unwrap();
@@ -44,7 +44,7 @@ async fn limited(log: &LogHandle, limit: Option<LogLimit>) {
         .await;
 }
 
-/// What zkCli's `setquota -B` writes.
+/// Writes the same nodes as zkCli's `setquota -B`.
 async fn set_quota(link: &Link, path: &str, bytes: u64) {
     let limits = format!("/zookeeper/quota{path}/zookeeper_limits");
     let data = format!("count=-1,bytes=-1=;byteHardLimit={bytes}").into_bytes();
@@ -63,7 +63,7 @@ async fn set_quota(link: &Link, path: &str, bytes: u64) {
     link.write(Write { ops, read_back, undo: Undo::Keep }, SOON).await.unwrap();
 }
 
-/// The log keeps below the quota, so that it can always be cleaned; where the quota is lowered below it, the term waits.
+/// The log stays below the quota, so that it can always be compacted. If the quota is lowered below its size, writes wait.
 async fn a_quota_is_a_smaller_budget(hosts: &str) {
     let session = connect(hosts, "/quota/taskd", None).await;
     let link = session.link();
@@ -72,7 +72,7 @@ async fn a_quota_is_a_smaller_budget(hosts: &str) {
     let log = log(&link, "/quota/taskd").await;
     let handle = log.handle();
     limited(&handle, Some(LogLimit::Quota)).await;
-    // More than fits, several times over: what has ended makes room for what comes.
+    // Append several times the quota. Deleted keys free space for new ones.
     let (mut live, mut commits) = (Vec::new(), Vec::new());
     let mut refused = 0;
     for key in 0..600 {
@@ -110,7 +110,7 @@ async fn a_quota_is_a_smaller_budget(hosts: &str) {
     session.close(SOON).await.unwrap();
 }
 
-/// Segments get smaller; what cannot be any smaller is named.
+/// Segments shrink to the request limit, and a write that cannot shrink reports the limit.
 async fn requests_are_as_small_as_the_servers_want_them(hosts: &str) {
     let session = connect(hosts, "/requests/taskd", None).await;
     let link = session.link();
@@ -139,7 +139,7 @@ async fn requests_are_as_small_as_the_servers_want_them(hosts: &str) {
     session.close(SOON).await.unwrap();
 }
 
-/// Others put their nodes beside the root, and nobody without the credentials sees into it.
+/// Other applications can create siblings of the root, but cannot read below it without the credentials.
 async fn only_the_root_is_closed(hosts: &str) {
     let ours = connect(hosts, "/apps/prod/taskd", Some("taskd:secret")).await;
     Layout::new("/apps/prod/taskd").ensure(&ours.link()).await.unwrap();
@@ -150,7 +150,7 @@ async fn only_the_root_is_closed(hosts: &str) {
     }
     let closed = theirs.link().children("/apps/prod/taskd").await.unwrap_err();
     assert_eq!(closed.failure, coord::CallFailure::NoAuth);
-    // What strangers may change is known, whatever credentials the asking process has.
+    // `exposed` reports world-writable nodes regardless of the caller's credentials.
     let open = connect(hosts, "/open/taskd", None).await;
     Layout::new("/open/taskd").ensure(&open.link()).await.unwrap();
     let runtime = ClientRuntime::start().unwrap();
@@ -166,7 +166,7 @@ async fn only_the_root_is_closed(hosts: &str) {
     }
 }
 
-/// Two ticks are the least that a server grants.
+/// A server grants a session timeout of at least two ticks.
 async fn a_longer_tick_shortens_the_lease(hosts: &str) {
     let session = connect(hosts, "/tick/taskd", None).await;
     let Options { session_timeout, margin, tick, .. } = Options::new(hosts, "/tick/taskd");
@@ -177,7 +177,7 @@ async fn a_longer_tick_shortens_the_lease(hosts: &str) {
     session.close(SOON).await.unwrap();
 }
 
-/// Longer than what [`Options::new`] expects.
+/// A tick longer than [`Options::new`] assumes.
 const TICK: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,5 @@
-//! The route to an IP-literal endpoint is removed: the client's session task spins for ever once its own deadline
-//! has passed. Ours ends it before, and gives it no literals. In a network namespace of its own, so it needs root.
+//! When the route to an IP-literal endpoint is removed, the client's session task spins forever after its deadline. This crate
+//! stops the task earlier, and passes it no literals. Runs in a separate network namespace, so it needs root.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -14,7 +14,7 @@ use zookeeper_client as zk;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const SOON: Duration = Duration::from_secs(10);
 
-/// Moves this thread, and whatever it starts, into a network of its own with nothing but a loopback.
+/// Moves this thread and its descendants into a new network namespace with only a loopback interface.
 fn own_network() -> bool {
     if !nix::unistd::Uid::effective().is_root() || unshare(CloneFlags::CLONE_NEWNET).is_err() {
         harness::skip("a network namespace needs root");
@@ -27,7 +27,7 @@ fn own_network() -> bool {
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
 
-/// Without it, connecting to the server fails at once with ENETUNREACH.
+/// Adds or deletes the server's address. Without it, connections fail immediately with `ENETUNREACH`.
 fn route(change: &str) {
     ip(&["address", change, &format!("{SERVER}/32"), "dev", "lo"]);
 }
@@ -37,7 +37,7 @@ fn ip(args: &[&str]) {
     assert!(done.success(), "ip {args:?}");
 }
 
-/// Whatever the environment says: only a server in this process is in its network.
+/// Starts a keeper regardless of the environment, because only an in-process server shares this network namespace.
 async fn keeper() -> Keeper {
     Keeper::start_with(Zoo::at(SERVER)).await
 }
@@ -80,7 +80,7 @@ fn our_session_ends_and_so_does_its_thread() {
         assert_eq!(over, LinkState::Ended(Ended::Expired));
         assert!(runtime.shutdown(Duration::from_secs(1)).await, "the client's thread has ended");
         session.close(Duration::from_millis(100)).await.unwrap();
-        // The next tries end too, and leave nothing that spins.
+        // Further attempts also fail, and leave no spinning thread.
         for _ in 0..2 {
             Session::connect(&options, runtime.clone(), BootClock::shared()).await.unwrap_err();
         }
@@ -91,7 +91,7 @@ fn our_session_ends_and_so_does_its_thread() {
     });
 }
 
-/// A client on a thread of that name, and how it is told apart from one that has ended.
+/// A raw client on a named thread, which exits when the session terminates.
 struct Bare {
     client: zk::Client,
     thread: std::thread::JoinHandle<()>,
@@ -121,7 +121,7 @@ impl Bare {
     }
 }
 
-/// The canary: should this fail, the client has learned to give up.
+/// A canary: if this fails, the client's busy loop has been fixed.
 #[test]
 fn the_client_itself_spins_and_never_reports_expired() {
     if !own_network() {
@@ -131,16 +131,16 @@ fn the_client_itself_spins_and_never_reports_expired() {
         let keeper = keeper().await;
         let bare = Bare::connect("spinner", keeper.hosts()).await;
         route("del");
-        // Idle it uses a few milliseconds.
+        // An idle client uses only a few milliseconds.
         until("it spins", TIMEOUT * 15, async || (busy("spinner") > 0.7).then_some(())).await;
         assert_eq!(bare.client.state(), zk::SessionState::Disconnected, "and it does not report it");
-        // With a route it comes to its senses.
+        // Once the route is restored, the client detects the expiry.
         route("add");
         bare.has_expired().await;
     });
 }
 
-/// Nobody ends it early here, as on a machine that is too busy to wake us.
+/// Nothing stops the client early here, as on a machine that is too busy to run the monitor's timer.
 #[test]
 fn a_client_that_is_given_no_literals_gives_up_by_itself() {
     if !own_network() {

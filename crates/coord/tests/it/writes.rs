@@ -1,4 +1,4 @@
-//! The write actor: order, refusals, lost answers, and callers that give up.
+//! The write actor: ordering, rejections, lost responses and abandoned writes.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn calls_keep_their_order_and_overlap() {
     let coordinator = harness::coordinator().await;
     let session = session(coordinator.hosts()).await;
     let link = session.link();
-    // Each is chained to the one before, so one that overtook another would be refused.
+    // Each write checks its predecessor, so a reordered write would be rejected.
     let writes = (1..=200).map(|n| {
         let mut ops = vec![create(&format!("/test/seg-{n}"), Mode::Persistent)];
         if n > 1 {
@@ -88,7 +88,7 @@ async fn a_lost_answer_is_found_out() {
     let link = session.link();
     let witness = crate::common::session(coordinator.hosts()).await;
     let members = layout().members();
-    // Done, but the answer is lost: an ephemeral sequential must not be there twice.
+    // The write is applied but its response is lost. The ephemeral sequential node must not be created twice.
     proxy.set(|faults| faults.to_client = Flow::Drop);
     let (done, ()) = tokio::join!(link.write(join(&members, "_c_1-z-"), SOON), async {
         until("the member is there", SOON, async || {
@@ -103,10 +103,10 @@ async fn a_lost_answer_is_found_out() {
     let names = witness.link().children(&members).await.unwrap();
     assert_eq!(names.len(), 1, "{names:?}");
     assert_eq!(*path, format!("{members}/{}", names[0]));
-    // Not done, and the loss noticed: it is done once more.
+    // The request is lost, so the write is retried.
     proxy.set(|faults| faults.to_server = Flow::Drop);
     let (done, ()) = tokio::join!(link.write(join(&members, "_c_2-z-"), SOON), async {
-        // The write is in the client before this future is polled again: losing it needs no waiting.
+        // The write reaches the client before this future is polled again, so no further wait is needed to drop it.
         tokio::task::yield_now().await;
         until("the proxy has swallowed it", SOON, async || {
             let lost = link.sync("/").await.is_err();
@@ -136,7 +136,7 @@ async fn what_nobody_wants_any_more_is_undone() {
     proxy.heal();
     proxy.cut();
     absent(&witness.link(), "/test/leader").await;
-    // And a later claim of the same node is not what gets undone.
+    // A later claim of the same node is not undone.
     link.write(ephemeral("/test/leader"), SOON).await.unwrap();
     link.sync("/").await.unwrap();
     present(&link, "/test/leader").await;
@@ -149,7 +149,7 @@ async fn an_answer_that_is_dropped_unread_is_undone() {
     let coordinator = harness::coordinator().await;
     let session = session(coordinator.hosts()).await;
     let link = session.link();
-    // Not polled while the answer comes, as in a `select!` that takes another branch.
+    // The future is not polled when the response arrives, as in a `select!` that takes another branch.
     let unread = link.write(ephemeral("/test/unread"), SOON);
     present(&link, "/test/unread").await;
     drop(unread);
@@ -176,7 +176,7 @@ async fn a_second_claim_waits_for_the_undoing_of_the_first() {
     session.close(SOON).await.unwrap();
 }
 
-/// The delete may have to be sent twice, and must not find what a later claim has created.
+/// The delete may have to be resent, and must not remove the node of a later claim.
 #[tokio::test]
 async fn a_claim_waits_for_the_undoing_of_an_answer_that_was_dropped_unread() {
     let coordinator = harness::coordinator().await;

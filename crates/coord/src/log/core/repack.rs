@@ -1,10 +1,10 @@
-//! Packs the records of unsent segments into smaller ones, for a service that refuses long requests.
+//! Packs the records of unsent segments into smaller ones, for a service that rejects long requests.
 //!
-//! The core has already decided what these segments contain, so the same records are kept in their order. The records
-//! of one append stay in one segment, and an old segment is deleted only once nothing in it is still to be written.
+//! The core has already decided what these segments contain, so the same records are kept in their order. The records of one
+//! append stay in one segment, and an old segment is deleted only once nothing in it is still to be written.
 //!
-//! The new segments reuse the sequence numbers of the old ones. This is safe only for segments that a look-up after a
-//! `sync` did not find: a request on an ended connection is not applied later.
+//! The new segments reuse the sequence numbers of the old ones. This is safe only for segments that a lookup after a `sync` did
+//! not find: a request on a closed connection is not applied later.
 
 use std::ops::Range;
 
@@ -35,8 +35,8 @@ impl<T> Part<T> {
 }
 
 impl<T> Core<T> {
-    /// Distributes the records of all unconfirmed segments over segments of half the size. Call this only while no
-    /// answer is outstanding. Returns `false` if the segments cannot be made smaller.
+    /// Distributes the records of all unconfirmed segments over segments of half the size. Call this only while no response is
+    /// outstanding. Returns `false` if the segments cannot be made smaller.
     pub(in crate::log) fn halve(&mut self) -> bool {
         if self.flight.iter().any(|flight| flight.stage != Stage::Waiting) {
             return false;
@@ -77,8 +77,7 @@ impl<T> Core<T> {
 struct Packer<'a, T> {
     core: &'a mut Core<T>,
     part: Part<T>,
-    /// Positions of the old segments that can be deleted, because all that is still needed of them has been copied to
-    /// newer segments.
+    /// Positions of the old segments that can be deleted, because their live records have been copied to newer segments.
     due: Range<u64>,
     maybe: bool,
 }

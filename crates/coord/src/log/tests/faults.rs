@@ -1,4 +1,4 @@
-//! Lost connections, other terms, damage: one story each.
+//! Scenarios with lost connections, competing terms and corruption.
 
 use super::*;
 use crate::log::{AppendRefused, LogFailure, StopError};
@@ -30,7 +30,7 @@ async fn a_term_may_open_its_log_again() {
     let (log, live) = open_at(&session, epoch).await.unwrap();
     assert_eq!(states(&live), [(1, 1)]);
     log.handle().append(Vec::new()).unwrap().await.expect("no changes are a barrier");
-    // A log that outlived its term's own second opening must not write between that one's segments.
+    // After its term reopens the log, the first writer must not write between the segments of the second.
     let (_second, _) = open_at(&session, epoch).await.unwrap();
     assert!(log.handle().append(put(1, 2, "b")).unwrap().await.is_err());
     assert_eq!(*log.handle().failure().borrow(), Some(LogFailure::Deposed));
@@ -67,7 +67,7 @@ async fn appends_share_a_segment_while_others_are_in_flight() {
     assert!(service.segments().len() < 20, "a hundred appends in {} segments", service.segments().len());
 }
 
-/// Segments 2, 3, 4 are under way when the connection breaks: 2 is lost, 3 and 4 wait in the client and are sent after
+/// Breaks the connection while segments 2, 3 and 4 are pending: 2 is lost, and 3 and 4 are queued in the client and sent after
 /// the reconnect.
 async fn lose_the_first_of_three(service: &MemoryService) -> (Session, TaskLog, Vec<Commit>) {
     let (session, log, _) = term(service).await;
@@ -96,7 +96,7 @@ async fn without_the_chain_a_segment_is_acknowledged_above_a_hole() {
         ["log-0000000001", "log-0000000003", "log-0000000004"],
         "the service acknowledged 3 and 4"
     );
-    // Even then nobody was told so, and the hole is named.
+    // Even so, no append is confirmed, and the error names the missing segment.
     assert!(commits.iter_mut().all(|commit| told(commit) == Some(Err(CommitError::Unknown))));
     assert!(matches!(log.stop(Duration::from_secs(1)).await, Err(StopError::Failed(LogFailure::Corrupt(_)))));
     let session = Session::new(&service);
@@ -171,7 +171,7 @@ async fn the_end_of_the_session_leaves_what_was_sent_unknown() {
     settle().await;
     assert_eq!(told(&mut sent), Some(Err(CommitError::Unknown)));
     assert_eq!(*log.handle().failure().borrow(), Some(LogFailure::SessionEnded));
-    // Idle or not, it is noticed.
+    // An idle log also detects the expiry.
     let (session, log, _) = term(&service).await;
     session.expire();
     settle().await;
@@ -191,7 +191,7 @@ async fn a_short_tail_is_not_believed() {
         if !empty {
             reader.freeze();
         }
-        // Far enough that what the stale reader takes for the tail has been cleaned away.
+        // Write until compaction has deleted the segment that the stale reader considers the tail.
         for revision in 2..400 {
             log.handle().append(put(1, revision, &"x".repeat(300))).unwrap().await.unwrap();
         }

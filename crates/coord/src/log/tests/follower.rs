@@ -1,4 +1,4 @@
-//! A head start: what was read before the term.
+//! Opening the log with segments that were prefetched before the term.
 
 use super::*;
 
@@ -64,7 +64,7 @@ async fn what_was_cleaned_away_is_no_head_start() {
     write(&log, put(1, 1, "x")).await;
     let (next, follower) = read(&service).await;
     let (last, _) = service.segments().pop().unwrap();
-    // Each is garbage as soon as the next is there.
+    // Each revision makes the previous one garbage.
     let large = "z".repeat(900);
     for revision in 1..200 {
         write(&log, put(2, revision, &large)).await;

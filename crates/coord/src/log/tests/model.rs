@@ -1,4 +1,4 @@
-//! Random appends and faults against a model: nothing confirmed is lost, nothing refused appears.
+//! Checks random appends and faults against a model: no confirmed change is lost, and no rejected change appears.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ enum Act {
     Reconnect,
     Arrive,
     Settle,
-    /// Whoever may be next reads the log, or what is new of it.
+    /// The standby reads the log, or its new segments.
     ReadAhead,
     Reopen {
         expire: bool,
@@ -42,7 +42,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// What was asked of one append.
+/// One submitted append and its outcome.
 struct Asked {
     commit: Commit,
     changes: Vec<(u128, u64, Option<Bytes>)>,
@@ -52,7 +52,7 @@ struct Asked {
 #[derive(Default)]
 struct Model {
     revision: u64,
-    /// By term, in order.
+    /// The appends of each term, in order.
     asked: Vec<Vec<Asked>>,
 }
 
@@ -65,7 +65,7 @@ impl Model {
             changes.push(Change { key: u128::from(*key), revision: self.revision, body, urgent });
         }
         let copy = changes.iter().map(|c| (c.key, c.revision, c.body.clone())).collect();
-        // The log may be full or ended; then nothing of it may ever be seen.
+        // The log may be full or terminated, in which case the changes must never appear.
         if let Ok(commit) = log.handle().append(changes) {
             self.asked.last_mut().unwrap().push(Asked { commit, changes: copy, fate: None });
         }
@@ -86,7 +86,7 @@ impl Model {
         }
     }
 
-    /// Checks a replay; then whatever it shows is settled.
+    /// Checks that the replayed state is consistent with the outcomes of all appends.
     fn check(&self, live: &[Live]) {
         let live: BTreeMap<u128, &Live> = live.iter().map(|live| (live.key, live)).collect();
         let all =
@@ -97,7 +97,7 @@ impl Model {
                 .map(|(_, c)| c.1)
                 .max()
                 .unwrap_or(0);
-            // What may be the present state: the newest confirmed one or a later one that is not known to be unwritten.
+            // The current state is either the newest confirmed one or a later one that may have been written.
             let possible: Vec<_> = all()
                 .filter(|(fate, c)| {
                     let maybe = matches!(fate, Some(Ok(()) | Err(CommitError::Unknown)) | None);
@@ -120,7 +120,7 @@ impl Model {
     }
 }
 
-/// Whoever may be next, and what it knows.
+/// A potential next leader and the state that it has prefetched.
 struct Standby {
     session: Session,
     follower: LogFollower,
@@ -138,7 +138,7 @@ impl Standby {
         Some(Self { session, follower, known })
     }
 
-    /// None: what it knows is of no use any more.
+    /// Reads new segments. Returns `None` if the prefetched state is no longer usable.
     async fn follow(mut self) -> Option<Self> {
         self.follower.follow_on(&self.session).await.ok()?;
         let changed = self.follower.take_changed();
@@ -155,7 +155,7 @@ impl Standby {
         }
     }
 
-    /// Begins a term with what it knows.
+    /// Starts a term from the prefetched state.
     async fn lead(mut self, service: &MemoryService, options: LogOptions) -> (Session, TaskLog, Vec<Live>) {
         let names = names(service.elect());
         let store = Arc::new(self.session.clone());
@@ -200,7 +200,7 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
                 if expire {
                     session.expire();
                 }
-                // What was answered is heard before the other term is there to be read.
+                // Collect the pending results before the next term starts.
                 settle().await;
                 model.listen();
                 let (next_session, next, live) = match standby.take() {
@@ -218,7 +218,7 @@ async fn run(options: LogOptions, acts: Vec<Act>) {
         model.listen();
     }
 
-    // Everything that is still under way anywhere comes to its end.
+    // Complete all pending requests on every session.
     for session in passed.iter().map(|(session, _)| session).chain([&session]) {
         session.reconnect();
         session.arrive();

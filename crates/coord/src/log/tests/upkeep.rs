@@ -1,4 +1,4 @@
-//! Cleaning, the budget, bodies.
+//! Compaction, the budget and bodies.
 
 use super::*;
 use crate::log::{AppendRefused, BodyError};
@@ -8,7 +8,7 @@ async fn garbage_is_cleaned_and_the_bytes_stay_bounded() {
     let service = MemoryService::new();
     let (_, log, _) = term(&service).await;
     let handle = log.handle();
-    // Ten keys that stay, and one that changes all the time.
+    // Ten unchanging keys, and one that changes constantly.
     for key in 0..10 {
         handle.append(put(key, 1, &"stays".repeat(40))).unwrap().await.unwrap();
     }
@@ -101,7 +101,7 @@ async fn at_the_budget_only_what_is_urgent_is_taken() {
     assert!(handle.stats().alarm());
     assert!(handle.stats().live_bytes > options().budget_bytes / 10 * 8, "garbage was not what filled it");
     assert!(matches!(handle.put_body(1, Bytes::from(vec![0; 4096])).await, Err(BodyError::Full { .. })));
-    // Outcomes still fit, and make room.
+    // Outcomes are still accepted, and free space.
     for done in 0..key {
         handle.append(gone(done, 2)).unwrap().await.unwrap();
     }
@@ -110,8 +110,7 @@ async fn at_the_budget_only_what_is_urgent_is_taken() {
     handle.append(put(key, 1, &body)).unwrap().await.unwrap();
 }
 
-/// Whatever the segments look like that are refused: what was appended, cleaned and deleted is all there in smaller
-/// ones.
+/// Regardless of what the rejected segments contain, the smaller ones preserve every append, compaction and deletion.
 #[tokio::test(start_paused = true)]
 async fn segments_that_are_too_large_are_written_as_smaller_ones() {
     let options = || LogOptions { segment_bytes_max: 16 * 1024, budget_bytes: 512 * 1024, ..options() };
@@ -221,7 +220,7 @@ async fn bodies_are_written_once_and_collected() {
         "this term's own are being referred to just now"
     );
 
-    // A lost answer, with the part written and without.
+    // The response is lost, once with the part written and once without.
     session.automatic(false);
     for applied in [0, 1] {
         let putting = handle.put_body(2, Bytes::from_static(b"tiny"));

@@ -1,4 +1,4 @@
-//! A lease that proves what it says, seen from outside: nobody is inside of it who could not have committed a probe.
+//! Black-box tests of the lease: it is valid only for a process that could have committed a probe.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn claim(data: &str, expect: i32) -> Write {
     }
 }
 
-/// Leads in epoch 1, as far as a lease is concerned.
+/// Claims leadership in epoch 1 and starts its lease.
 async fn lead(session: &Session) -> Lease {
     let (link, layout) = (session.link(), layout());
     let sent = BootClock.now();
@@ -41,7 +41,7 @@ async fn lead(session: &Session) -> Lease {
     Lease::start(link, authority, probe, Epoch(1), sent, timing, BootClock::shared())
 }
 
-/// The send instants of the probes that the history says were committed.
+/// Returns the send times of the committed probes in the history.
 fn probes(failpoints: &Failpoints) -> Vec<Instant> {
     let sent = |fact: &String| {
         let fields = fact.split_once(" probe ")?.1;
@@ -50,14 +50,14 @@ fn probes(failpoints: &Failpoints) -> Vec<Instant> {
     failpoints.history().iter().filter_map(sent).map(Instant::from_nanos).collect()
 }
 
-/// Waits until a probe has been committed: from then on the lease does not live on its claim.
+/// Waits until a probe has been committed, so that the lease no longer depends on the initial claim.
 async fn proved(failpoints: &Failpoints) {
     harness::until("a probe is committed", PATIENCE, async || (!probes(failpoints).is_empty()).then_some(()))
         .await;
 }
 
-/// Nothing that was sent after `end` can have been committed, so that the lease is over one term after it: by this
-/// process's own clock, however busy the machine is.
+/// Checks that the lease expires one term after `end`, given that no probe sent after `end` can commit. Uses this process's
+/// clock, so the machine's load does not matter.
 async fn over_after(
     flag: &LeaseFlag,
     failpoints: &Failpoints,
@@ -69,11 +69,11 @@ async fn over_after(
         if now <= end + term {
             return None;
         }
-        // Read after the clock, so that what holds held later still.
+        // Read after the clock, so that a valid flag proves validity at `now` or later.
         let holds = flag.holds();
         Some(if holds { Err(now.since(end + term)) } else { Ok(()) })
     };
-    // A planted bug may need the next probe to show.
+    // A planted bug may not be visible until the next probe.
     let first = within("the term is over", PATIENCE, over).await?;
     first.map_err(|late| format!("it held {late:?} after anything that was committed could prove"))?;
     within("it stays over", timing_stays(), async || flag.holds().then_some(()))
@@ -85,12 +85,12 @@ async fn over_after(
     }
 }
 
-/// Some probe periods.
+/// Returns a duration of several probe periods.
 fn timing_stays() -> Duration {
     Duration::from_millis(700)
 }
 
-/// Another session deletes the leader's node and leads: the next committed probe says so, and a read does not.
+/// Another session deletes the leader's node and takes over. The next probe detects this, whereas a read would not.
 async fn deposed(failpoints: Failpoints) -> Result<(), String> {
     let coordinator = harness::coordinator().await;
     let others = session(coordinator.hosts(), &Failpoints::none()).await;
@@ -109,7 +109,7 @@ async fn deposed(failpoints: Failpoints) -> Result<(), String> {
     Ok(())
 }
 
-/// The connection is lost in silence: another node may lead as soon as the server has let the session go.
+/// The connection is lost silently. Another node may lead as soon as the server has expired the session.
 async fn cut_off(failpoints: Failpoints) -> Result<(), String> {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;
@@ -123,7 +123,7 @@ async fn cut_off(failpoints: Failpoints) -> Result<(), String> {
     let successor = within("another leads", PATIENCE, async || {
         let held = flag.holds();
         others.link().write(claim("theirs", 1), LIMIT).await.ok()?;
-        // Held before the other had even asked, so this is no matter of who is quicker.
+        // Checked after the successor's claim has committed, so a valid flag is an overlap and not a race.
         let still = flag.holds();
         Some(if still { Err(format!("two are inside their leases (before: {held})")) } else { Ok(()) })
     });
@@ -135,7 +135,7 @@ async fn cut_off(failpoints: Failpoints) -> Result<(), String> {
     Ok(())
 }
 
-/// The server that we are connected to goes on, the two others are stopped: it answers reads until it misses its leader.
+/// The connected server keeps running while the other two are paused. It serves reads until it detects the loss of its leader.
 async fn follower_alone(ensemble: &Ensemble, failpoints: Failpoints) -> Result<(), String> {
     let leader = ensemble.leader().await;
     let follower = (leader + 1) % ensemble.servers.len();

@@ -1,4 +1,4 @@
-//! Segments whose appender gives up, whose answer is lost, or which wait across a reconnect.
+//! Segments whose appender stops waiting, whose response is lost, or which are queued across a reconnect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,33 +16,33 @@ use tokio::runtime::{Builder, Runtime};
 use super::{LIMIT, PATIENCE, back_after, connection, faults, lost_unnoticed, session, within};
 use crate::common::{elect, layout};
 
-/// Two do not fit into one segment.
+/// Body size at which two records do not fit into one segment.
 const BODY: usize = 1_200;
 
 fn log_options() -> LogOptions {
     LogOptions { segment_bytes_max: 2_048, linger: Duration::ZERO, in_flight: 4, ..LogOptions::default() }
 }
 
-/// Where the segments are when the connection goes.
+/// The location of the segments when the connection is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
-    /// In the client, which has no connection and sends them on the next one.
+    /// Queued in the disconnected client, which sends them on the next connection.
     Queued,
-    /// On a wire that brings them nowhere.
+    /// Sent, but never delivered.
     InFlight,
-    /// Written, and the answers are on their way.
+    /// Written, with the responses in transit.
     Unanswered,
-    /// The first on such a wire; the second was about to be sent when the writer stood still, and is sent on the next
-    /// connection, before it has heard of the loss.
+    /// The first segment is never delivered. The writer blocks just before sending the second, and sends it on the next
+    /// connection before it detects the loss.
     Torn,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Case {
     moment: Moment,
-    /// How many appends, each of which fills a segment.
+    /// The number of appends, each of which fills a segment.
     segments: u128,
-    /// Whether the appender still listens.
+    /// Whether the appender waits for the results.
     listens: bool,
 }
 
@@ -52,7 +52,7 @@ struct Summary {
     confirmed: usize,
 }
 
-/// A proxy on a thread of its own: it goes on while the writer stands still on one of the test's.
+/// A proxy on a dedicated thread, which keeps running while the writer blocks one of the test's threads.
 struct Network {
     proxy: Proxy,
     runtime: Option<Runtime>,
@@ -117,7 +117,7 @@ async fn scenario(failpoints: Failpoints, case: Case) -> Result<Summary, String>
         commits.push((key, put(&handle, key)));
         appended += 1;
         if case.moment == Moment::Torn && key == 1 {
-            // It has left before what is asked after it.
+            // Requests are sent in order, so the segment is sent before this `sync`.
             link.sync("/").await.expect_err("nothing arrives");
         }
     }
@@ -150,7 +150,7 @@ async fn scenario(failpoints: Failpoints, case: Case) -> Result<Summary, String>
     proxy.replace(|_| {});
     back_after(&link, last).await;
 
-    // What is appended afterwards comes after all of it.
+    // A later append is ordered after all earlier ones.
     commits.push((appended, put(&handle, appended)));
     for (key, commit) in commits {
         match tokio::time::timeout(LIMIT, commit).await {
@@ -181,7 +181,7 @@ async fn scenario(failpoints: Failpoints, case: Case) -> Result<Summary, String>
 fn points(moment: Moment) -> &'static str {
     match moment {
         Moment::Queued => "hold:coord.lost=2s",
-        // The first append, the first on the dead wire, and this one.
+        // Blocks the third send, after the initial append and the undelivered segment.
         Moment::Torn => "block:coord.send@3=2s",
         Moment::InFlight | Moment::Unanswered => "",
     }
@@ -238,7 +238,7 @@ async fn nothing_is_written_outside_of_the_lease() {
     harness::until("it has lapsed", PATIENCE, async || (!lease.holds()).then_some(())).await;
     let before = segments(&link).await;
     let late = put(&handle, 2);
-    // Time enough for a writer that does not look.
+    // Allow enough time for a writer that ignores the lease to write.
     for _ in 0..20 {
         link.sync("/").await.unwrap();
     }

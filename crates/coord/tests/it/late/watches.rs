@@ -1,4 +1,4 @@
-//! A follower sees every state that stays, whatever becomes of its connection.
+//! A follower observes every lasting state, regardless of connection failures.
 
 use coord::{Link, Mode, Op, ReadBack, Undo, Write};
 use failpoints::{Bug, Failpoints};
@@ -11,7 +11,7 @@ async fn change(link: &Link, op: Op, read_back: ReadBack) {
     link.write(Write { ops: vec![op], read_back, undo: Undo::Keep }, PATIENCE).await.unwrap();
 }
 
-/// Changes a node and the children beside it, `n` times over: two times while connected, then while away.
+/// Changes a node and a list of children four times, the third time while disconnected. Returns the number of changes observed.
 async fn scenario(failpoints: Failpoints) -> Result<usize, String> {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;

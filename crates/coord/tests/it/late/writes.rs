@@ -1,4 +1,4 @@
-//! A claim, and a join, whose caller waits or gives up while the connection is away.
+//! Claims and joins whose caller waits or times out during a disconnection.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use harness::{Flow, Proxy};
 use super::{LIMIT, PATIENCE, back_after, connection, faults, lost_unnoticed, session, within};
 use crate::common::{create, layout};
 
-/// For how long a caller waits that gives up.
+/// The timeout of a caller that abandons its write.
 const BRIEF: Duration = Duration::from_millis(200);
 
-/// For how long the link does not know that its client is disconnected: ample for the caller to come and go.
+/// Hides the client's disconnection from the link for long enough that the caller can submit a write and time out.
 const UNNOTICED: &str = "hold:coord.lost=2s";
 
-/// Scenarios at a time.
+/// The number of concurrent scenarios.
 const AT_A_TIME: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +25,14 @@ enum Kind {
     Join,
 }
 
-/// Where the write is when the connection goes.
+/// The location of the write when the connection is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
-    /// In the client, which has no connection and sends it on the next one.
+    /// Queued in the disconnected client, which sends it on the next connection.
     Queued,
-    /// On a wire that brings it nowhere.
+    /// Sent, but never delivered.
     InFlight,
-    /// Executed, and the answer is on its way.
+    /// Executed, with the response in transit.
     Unanswered,
 }
 
@@ -45,7 +45,7 @@ enum Caller {
 
 type Case = (Kind, Moment, Caller);
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Summary {
     executed: bool,
@@ -78,7 +78,7 @@ fn join() -> Write {
     }
 }
 
-/// Every ephemeral in the tree that the write may leave, as somebody else sees it.
+/// Returns the ephemeral nodes that the write may have left, as seen by another session.
 async fn left(witness: &Link) -> Vec<String> {
     witness.sync("/").await.unwrap();
     let members = layout().members();
@@ -128,7 +128,7 @@ async fn scenario(failpoints: Failpoints, (kind, moment, caller): Case) -> Resul
     }
     match moment {
         Moment::Queued => {}
-        // It has left before what is asked after it.
+        // Requests are sent in order, so the write is sent before this `sync`.
         Moment::InFlight => {
             link.sync("/").await.expect_err("nothing arrives");
         }
@@ -181,7 +181,7 @@ fn cases() -> Vec<Case> {
     for kind in [Kind::Claim, Kind::Join] {
         for moment in [Moment::Queued, Moment::InFlight, Moment::Unanswered] {
             for caller in [Caller::Waits, Caller::GivesUpBeforeTheCut, Caller::GivesUpWhileCut] {
-                // What is queued is queued because of the cut.
+                // A write is queued only after the disconnection, so its caller cannot time out before it.
                 if (moment, caller) != (Moment::Queued, Caller::GivesUpBeforeTheCut) {
                     cases.push((kind, moment, caller));
                 }
