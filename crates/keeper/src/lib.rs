@@ -1,7 +1,7 @@
 //! A ZooKeeper-protocol server for one machine.
 //!
-//! Ordinary ZooKeeper clients can use it like ZooKeeper 3.8, and tests compare its answers with that server's. It is not
-//! highly available: it runs as one process on one machine. Acknowledged writes survive a crash.
+//! Ordinary ZooKeeper clients can use it like ZooKeeper 3.8, and tests compare its responses with that server's. It is not highly
+//! available: it runs as one process on one machine. Acknowledged writes survive a crash.
 //!
 //! ```text
 //!    server     sockets, threads, order      ── the only part that uses tokio
@@ -11,25 +11,27 @@
 //!    └── wire   the codec, both directions
 //! ```
 //!
-//! `core`, `state` and `wire` do no IO, read no clock and draw no random numbers, so a simulation can drive them.
+//! `core`, `state` and `wire` perform no I/O, read no clock and draw no random numbers, so a simulation can drive them.
 //!
-//! # The way of one write
+//! # The path of a write
 //!
 //! 1. `server` reads a frame, whose length is checked before its bytes are read, and hands it to `core` with the time.
-//! 2. `core` knows the connection's session and identities, and asks `state` to write. `state` checks in ZooKeeper's order, changes the
-//!    tree at once, spends one zxid, refused or not, and returns a transaction that replays without a decision.
-//! 3. `core` adds the watch events, in ZooKeeper's order, and then the reply. Both are *effects*, and are held.
-//! 4. `store` appends the transactions of all connections that wrote meanwhile, and syncs once. Then the effects of that group leave, in
-//!    order. A read behind an unsynced write waits with it.
-//! 5. From time to time an image of the tree (copy on write, so that nothing waits) becomes a snapshot, and files that only older
+//! 2. `core` passes the write to `state` with the connection's session and identities. `state` validates it in ZooKeeper's order,
+//!    changes the tree immediately, uses one zxid even if the write is rejected, and returns a transaction that replays
+//!    deterministically.
+//! 3. `core` adds the watch events, in ZooKeeper's order, and then the reply. Both are *effects*, and are held back.
+//! 4. `store` appends the transactions of all connections that wrote meanwhile, and syncs once. Then the effects of that group
+//!    are sent, in order. A read that follows an unsynced write waits for the same sync.
+//! 5. Periodically, an image of the tree (copy on write, so that nothing waits) becomes a snapshot, and files that only older
 //!    snapshots need are removed.
 //!
-//! **Invariant:** nothing is shown that a crash could take back: effects, those of reads too, leave after the `fdatasync` that covers every
-//! transaction before them. A failed sync ends the server, as does a write that the reserved space cannot cover.
+//! **Invariant:** clients see nothing that a crash could undo: effects, including those of reads, are sent after the `fdatasync`
+//! that covers every earlier transaction. A failed sync terminates the server, as does a write that the reserved space cannot
+//! cover.
 //!
 //! **Invariant:** the disk space for the next snapshot is allocated in advance, and clients can read how much data it allows.
 //!
-//! **Invariant:** what recovery cannot explain as a torn last group is refused, with file, offset and remedy.
+//! **Invariant:** recovery fails on log damage other than a torn last group, and reports the file, the offset and a hint.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {

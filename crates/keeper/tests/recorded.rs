@@ -1,5 +1,5 @@
-//! What one client said to ZooKeeper 3.8.0, malformed requests and all, is said to a core: it answers the same, zxids
-//! included, but for what is named here.
+//! Replays a recorded ZooKeeper 3.8.0 session, including malformed requests, against a core. The responses and their zxids must
+//! match, except for the listed differences.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use keeper::wire::{
 
 const RECORDED: &str = include_str!("../src/wire/tests/zookeeper-3.8.0.txt");
 
-/// Where the answers differ, and why.
+/// The requests whose responses differ, with the reason.
 const DIFFERENT: &[(&str, &str)] = &[
     ("sync null", "a null path is refused"),
     ("addWatch null", "a null path is refused"),
@@ -29,7 +29,7 @@ fn a_core_answers_as_zookeeper_did() {
     let mut different = BTreeSet::new();
     for answers in rows.chunk_by(|one, next| (one.name, &one.body) == (next.name, &next.body)) {
         let row = &answers[0];
-        // The reply comes last; its xid is what the request had.
+        // The reply comes last, and has the xid of the request.
         let (header, _) = ReplyHeader::split(&answers[answers.len() - 1].answer).expect("a header");
         let mut frame = BytesMut::new();
         frame.put_i32(header.xid);
@@ -57,7 +57,7 @@ struct Server {
 }
 
 impl Server {
-    /// With three connections, as then.
+    /// Creates a core with three connections, as in the recording.
     fn new() -> Self {
         let now = Now { monotonic: Instant::from_nanos(7_000_000_000), wall_ms: 1_700_000_000_000 };
         let mut server = Self { core: Core::new(Settings::default(), State::new(), [1; 32], now), now };
@@ -70,7 +70,7 @@ impl Server {
         server
     }
 
-    /// What a connection is sent when it sends a frame.
+    /// Sends a frame, and returns the frames that its connection receives.
     fn hear(&mut self, conn: ConnId, frame: &Bytes) -> Vec<Bytes> {
         let mut out = Output::default();
         self.core.frame(conn, frame, self.now, &mut out);
@@ -103,7 +103,7 @@ impl Row {
     }
 }
 
-/// An answer without what differs from run to run: times, sessions, and the order of children.
+/// Formats a response without the values that vary between runs: times, session IDs and the order of children.
 fn describe(op: OpCode, frame: &Bytes) -> String {
     let (header, body) = ReplyHeader::split(frame).expect("a header");
     if header.xid == XID_NOTIFICATION {

@@ -1,4 +1,4 @@
-//! The way back: a released program on what this state of the keeper has written.
+//! Downgrade test: a released binary opens the data that the current keeper has written.
 
 mod common;
 
@@ -15,7 +15,7 @@ use keeper::server::{Options, Server};
 use keeper::wire::{Acl, Create, Reply, Request, Stat};
 use lzma_rust2::LzmaReader;
 
-/// Release 1, which knows no containers.
+/// Release 1, which does not support containers.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/1/taskd.lzma");
 
 fn unpack(dir: &Path) -> PathBuf {
@@ -27,12 +27,12 @@ fn unpack(dir: &Path) -> PathBuf {
     program
 }
 
-/// A process that is killed when a test ends, however it does.
+/// A process that is killed when the test finishes or panics.
 struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -69,7 +69,7 @@ async fn release_1_and_this_version_can_open_each_others_data_with_containers() 
         client.call(&container(path)).await.expect("created");
     }
     client.call(&create("/container-0/child", b"x")).await.expect("created");
-    // Some are in a snapshot then, and some in the log behind it.
+    // Some containers are then in a snapshot, and others only in the subsequent log.
     until("a snapshot", async || {
         let names = std::fs::read_dir(dir.path()).expect("the directory").flatten();
         names.map(|entry| entry.file_name()).any(|name| name.to_string_lossy().starts_with("snapshot.0"))

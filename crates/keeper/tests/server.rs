@@ -1,4 +1,4 @@
-//! The server as clients meet it: over TCP, on a disk.
+//! End-to-end tests of the server, over TCP and on a real disk.
 
 mod common;
 
@@ -89,7 +89,7 @@ async fn snapshots_bound_the_files(change: fn(&mut Options)) {
     let server = start(options(dir.path())).await;
     let mut client = Client::connect(server.address()).await;
     let all = client.call(&Request::GetAllChildrenNumber { path: "/".to_owned() }).await;
-    // Those of /zookeeper count too.
+    // The count includes `/zookeeper` and its two children.
     assert_eq!(all, Ok(Reply::Count(750 + 3)));
     server.stop().await.expect("it stops in order");
 }
@@ -111,7 +111,7 @@ async fn a_failed_start_does_not_affect_a_running_server() {
     let nonsense = Server::start(nonsense, BootClock::shared(), [0; 32]).await;
     assert!(matches!(nonsense, Err(StartError::Options(_))), "{nonsense:?}");
 
-    // Neither has harmed the one that runs, nor kept what it tried for itself.
+    // The failed starts have neither affected the running server nor kept their directory locked.
     assert_eq!(ask(server.address(), b"ruok").await, "imok");
     let failed = tokio::time::timeout(Duration::from_millis(20), server.failed()).await;
     assert!(failed.is_err(), "{failed:?}");
@@ -121,7 +121,7 @@ async fn a_failed_start_does_not_affect_a_running_server() {
 
 #[tokio::test]
 async fn sessions_expire_with_their_ephemerals_and_are_refused_afterwards() {
-    // Who waits for it does not ping either, and lives longer.
+    // The watcher sends no pings either, so it needs a longer session timeout.
     let short = |options: &mut Options| {
         (options.core.tick, options.core.session_timeout_max) =
             (Duration::from_millis(50), Some(Duration::from_secs(10)));
@@ -184,9 +184,9 @@ async fn replies_come_in_order_under_any_limits() {
 async fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
     let large = vec![b'x'; 200_000];
     let cases: [fn(&mut Options); 2] = [
-        // It is not read while its replies wait, and they wait too long.
+        // The connection is not read while its replies are pending, and the write timeout expires.
         |options| options.write_timeout = Duration::from_millis(300),
-        // One read passes the bound.
+        // A single reply exceeds the limit.
         |options| (options.reply_bytes_pause, options.reply_bytes_max) = (50_000, 100_000),
     ];
     for change in cases {
@@ -225,14 +225,14 @@ async fn malformed_input_closes_only_its_own_connection() {
         &[0xff, 0xf4, 0xff, 0xfd],
         &huge,
         &[0, 0, 0, 0],
-        // Half a request, and then nothing.
+        // An incomplete request.
         &[0, 0, 0, 45, 0, 0, 0, 0, 1, 2, 3],
     ];
     for bytes in garbage {
         assert_eq!(ask(address, bytes).await, "", "{bytes:?}");
         other.call(&exists("/")).await.expect("the others are served");
     }
-    // With a session, too.
+    // The same applies after the handshake.
     for bytes in [&huge[..], &[0xff; 4], &[0, 0, 0, 3, 1, 2, 3]] {
         let mut client = Client::connect(address).await;
         client.write(bytes).await;
@@ -277,7 +277,7 @@ async fn a_paused_server_continues_after_its_resume() {
     assert!(!client.hears_within(Duration::from_millis(150)).await);
     server.resume();
     assert_eq!(client.receive().await.expect("the reply").0.err, 0);
-    // A paused server can be ended.
+    // A paused server can be stopped.
     server.pause();
     server.stop().await.expect("it stops in order");
 }
@@ -291,7 +291,7 @@ async fn sessions_survive_a_pause() {
     server.pause();
     assert!(!client.hears_within(Duration::from_millis(300)).await);
     client.send(&exists("/mine")).await;
-    // Several times its timeout.
+    // Wait for several session timeouts.
     assert!(!client.hears_within(Duration::from_millis(1_000)).await);
     server.resume();
     assert_eq!(client.receive().await.expect("the session lives").0.err, 0);
@@ -311,7 +311,7 @@ async fn slow_requests_do_not_delay_other_connections() {
         let ops = vec![MultiOp::Create(sequential); 1_000];
         slow.call(&Request::Multi(ops)).await.expect("created");
     }
-    // Each walks over all of them, and is a few bytes in both directions.
+    // Each request traverses all children, but the request and its reply are only a few bytes.
     let count = Request::GetAllChildrenNumber { path: "/a".to_owned() };
     let last = slow.send_all(&vec![count; 2_000]).await;
     other.call(&exists("/a")).await.expect("served meanwhile");
@@ -333,7 +333,7 @@ async fn only_the_connection_with_most_buffered_bytes_is_closed() {
     let mut modest = Client::connect(address).await;
     let mut hoarders = Vec::new();
     for _ in 0..2 {
-        // Almost all of a request, and almost half of what all may hold.
+        // Send a nearly complete request that takes almost half of the total buffer limit.
         let mut stream = soon("connect", TcpStream::connect(address)).await.expect("it listens");
         let mut bytes = vec![0; (1 << 20) - 8];
         bytes[..4].copy_from_slice(&(0xf_ffff_u32 - 4).to_be_bytes());

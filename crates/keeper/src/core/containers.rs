@@ -7,7 +7,7 @@ use tracing::debug;
 use super::{Core, Now, Output, Settings};
 use crate::state::Search;
 
-/// Upper bound on the empty containers examined in one call, because examining millions at once would delay requests.
+/// Upper bound on the empty containers examined in one call, because examining millions in one call would delay requests.
 const LOOKED_AT_MAX: usize = 1_000;
 
 /// Schedule for deleting empty containers. As in ZooKeeper's `ContainerManager`, a round begins at a fixed interval and
@@ -20,7 +20,7 @@ pub(super) struct ContainerRounds {
     /// Time at which the next container may be deleted, in milliseconds of the monotonic clock; `None` while no container is
     /// empty.
     due_ms: Option<u64>,
-    /// Path of the last container examined in the present round; empty at the beginning of a round.
+    /// Path of the last container examined in the current round; empty at the beginning of a round.
     behind: String,
 }
 
@@ -56,7 +56,7 @@ impl Core {
         }
     }
 
-    /// Deletes at most one empty container, if the time for the next deletion has come.
+    /// Deletes at most one empty container, if the next deletion is due.
     pub(super) fn sweep_containers(&mut self, now: Now, out: &mut Output) {
         if self.containers.due_ms.is_none_or(|due| due > now.ms()) {
             return;

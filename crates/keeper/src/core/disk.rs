@@ -1,6 +1,6 @@
-//! The report from which clients learn how much the server's disk can hold.
+//! Reports the capacity of the server's disk to clients.
 //!
-//! It is read like the data of a znode, but appears in no listing and cannot be watched. The first line has the form of a
+//! The report is read like the data of a znode, but appears in no listing and cannot be watched. The first line has the form of a
 //! ZooKeeper quota, and the rest is the data directory:
 //!
 //! ```text
@@ -20,7 +20,7 @@ pub struct DiskReport {
     pub dir: String,
     /// Size of the largest state that the disk can hold, in bytes.
     pub data_bytes_max: u64,
-    /// True if clients should take on no new work.
+    /// True if clients should not accept new work.
     pub is_full: bool,
 }
 

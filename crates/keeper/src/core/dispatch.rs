@@ -34,13 +34,13 @@ impl Core {
         let Ok((RequestHeader { xid, op }, body)) = RequestHeader::split(frame) else {
             return self.refuse(conn, out);
         };
-        // Authentication concerns the connection: it needs no open session, and does not count as a sign of life.
+        // Authentication applies to the connection: it needs no open session, and does not extend the session.
         let op = match OpCode::try_from(op) {
             Ok(OpCode::Auth) => return self.authenticate(conn, xid, &body, out),
             Ok(OpCode::Sasl) => return self.sasl(conn, xid, &body, out),
             op => op,
         };
-        // ZooKeeper also ignores requests of a session that is ending. Their connection is about to be closed.
+        // ZooKeeper also ignores requests of a session that is closing. Their connection is about to be closed.
         let Attached { session, timeout_ms } = attached;
         if self.state.session(session).is_none() {
             return;
@@ -102,7 +102,7 @@ impl Core {
         (stats.last_zxid, stats.last_op, stats.last_response_ms) = (zxid, op, now.wall_ms);
     }
 
-    /// Answers an unknown operation as ZooKeeper does: with an error, then by closing the connection.
+    /// Handles an unknown operation as ZooKeeper does: with an error, then by closing the connection.
     fn unimplemented(&mut self, conn: ConnId, xid: i32, out: &mut Output) {
         self.send_header(conn, ReplyHeader { xid, zxid: -1, err: Code::Unimplemented.number() }, out);
         self.refuse(conn, out);
@@ -124,7 +124,7 @@ impl Core {
         }
     }
 
-    /// Answers a SASL request like a ZooKeeper without SASL: accepts any token, returns none and authenticates nobody.
+    /// Handles a SASL request like a ZooKeeper without SASL: accepts any token, returns none and adds no identity.
     fn sasl(&mut self, conn: ConnId, xid: i32, body: &Bytes, out: &mut Output) {
         match Request::decode(OpCode::Sasl, body) {
             Ok(Request::Sasl { token: Some(_) }) => {

@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Expiry times of sessions, grouped by tick as in ZooKeeper's `ExpiryQueue`.
 ///
-/// A session expires at the first multiple of the tick after its timeout has passed. So it lives for at least `timeout` and
-/// at most `timeout + tick` after its client's last message.
+/// A session expires at the first multiple of the tick after its timeout has passed, so it lives for at least `timeout` and at
+/// most `timeout + tick` after its client's last message.
 #[derive(Debug)]
 pub(super) struct ExpiryQueue {
     tick_ms: u64,
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_timeout_is_rounded_up_to_the_next_tick() {
-        // (touched at, timeout, due), tick 2000: on a multiple the whole next tick is granted.
+        // (touched at, timeout, due) with a tick of 2000. A timeout that ends exactly on a tick is extended to the next one.
         for (now, timeout, due) in [
             (0, 4000, 6000),
             (1, 4000, 6000),

@@ -20,7 +20,7 @@ pub(super) struct Identities {
     arrived: Vec<Id>,
 }
 
-/// Error of an `auth` request whose credentials were refused. The client gets an error code, and its connection is closed.
+/// Error of an `auth` request whose credentials were rejected. The client gets an error code, and its connection is closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AuthFailed;
 
@@ -36,7 +36,7 @@ impl Identities {
         &self.ordered
     }
 
-    /// Returns the answer to `whoAmI`: users of the scheme `digest` without their hashes, other identities unchanged.
+    /// Returns the response to `whoAmI`: users of the scheme `digest` without their hashes, other identities unchanged.
     pub(super) fn users(&self) -> Vec<ClientInfo> {
         let user = |id: &Id| match id.scheme.as_str() {
             "digest" => id.id.split(':').next().unwrap_or_default().to_owned(),
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn identities_have_the_order_of_javas_hash_set() {
-        // As Debian's ZooKeeper 3.8.0 answered `whoAmI`: with 12, which is when its table grows, and beyond.
+        // Recorded from `whoAmI` on Debian's ZooKeeper 3.8.0, with 12 identities (when its table grows) and with more.
         let rows = [
             (11, "u3 u5 u7 127.0.0.1 u9 u2 u8 u0 u1 u6 u4 u10"),
             (13, "u3 u5 u7 u11 127.0.0.1 u9 u2 u8 u12 u0 u1 u6 u4 u10"),

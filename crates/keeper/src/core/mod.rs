@@ -1,30 +1,30 @@
-//! The server's logic without IO. Takes frames, time and a random seed; returns frames and transactions.
+//! The server's logic without I/O. Takes frames, time and a random seed; returns frames and transactions.
 //!
 //! ```text
 //!            open             connect request              requests
 //! (server) ────────▶ greeting ───────────────▶ serving ◀────────────┐
-//!                       │  refused               │  └───────────────┘
+//!                       │  rejected              │  └───────────────┘
 //!                       ▼                        ▼  closeSession, taken over, expired, malformed, out of bounds
 //!                     Close                    Close
 //! ```
 //!
-//! The server reports each event to the [`Core`] with one call, in order, and carries out the [`Output`]. The core is
-//! deterministic: the same calls give the same outputs.
+//! The server reports each event to the [`Core`] with one call, in order, and executes the [`Output`]. The core is deterministic:
+//! the same calls give the same outputs.
 //!
 //! **Invariants.**
-//! - The effects of an output are carried out only once all transactions of this and earlier outputs are on disk, and in
-//!   order. The caller has to ensure this; the other invariants rely on it.
-//! - Replies are sent in the order of the connection's requests, each with the zxid of the state that it shows. A watch event
-//!   is sent before the first reply that shows its change.
+//! - The effects of an output are executed only once all transactions of this and earlier outputs are on disk, and in order. The
+//!   caller has to ensure this; the other invariants rely on it.
+//! - Replies are sent in the order of the connection's requests, each with the zxid of the state that it shows. A watch event is
+//!   sent before the first reply that shows its change.
 //! - After [`Effect::Close`], nothing more is sent on that connection, and frames received from it are ignored.
-//! - A session has at most one connection. Closing the connection does not end the session.
-//! - The end of a session deletes its ephemeral znodes in one transaction.
+//! - A session has at most one connection. Closing the connection does not close the session.
+//! - Closing or expiring a session deletes its ephemeral znodes in one transaction.
 //!
-//! Answers and errors follow ZooKeeper 3.8.0 in standalone mode, as shipped by Debian, with these differences:
+//! Responses and errors follow ZooKeeper 3.8.0 in standalone mode, as shipped by Debian, with these differences:
 //!
-//! - A successful version check outside of a multi is answered. ZooKeeper fails to write that reply and sends none.
-//! - The op code `CreateSession`, which clients never send, is refused as unknown. ZooKeeper would let a client set any
-//!   timeout for its session with it.
+//! - A successful version check outside of a multi gets a reply. ZooKeeper fails to write that reply and sends none.
+//! - The op code `CreateSession`, which clients never send, is rejected as unknown. ZooKeeper would let a client set any timeout
+//!   for its session with it.
 //! - Authentication is handled in order with the connection's other requests. ZooKeeper handles it before earlier requests.
 //! - Null paths are always malformed. ZooKeeper accepts them in `sync` and `addWatch`, and fails later.
 //! - Sessions, watches, identities and the results of a multi-read have limits, see [`Settings`]. ZooKeeper has none.
@@ -67,14 +67,14 @@ use self::expiry::ExpiryQueue;
 use self::watches::Watches;
 use crate::state::State;
 
-/// All sessions, connections and watches, and the [`State`] of the znodes. Makes every decision of the server, without IO.
+/// All sessions, connections and watches, and the [`State`] of the znodes. Contains all of the server's logic, without I/O.
 #[derive(Debug)]
 pub struct Core {
     settings: Settings,
     state: State,
     random: StdRng,
     connections: BTreeMap<ConnId, Connection>,
-    /// Connection of each session. Sessions without a connection are left out.
+    /// Connection of each session. Sessions without a connection are omitted.
     attached: HashMap<i64, ConnId>,
     expiry: ExpiryQueue,
     next_session: i64,
@@ -140,15 +140,15 @@ impl Core {
         self.forget(conn);
     }
 
-    /// Extends the session of a connection that the server does not read at the moment, because pings from its client may be
-    /// waiting unread.
+    /// Extends the session of a connection that the server is currently not reading, because pings from its client may be waiting
+    /// unread.
     pub fn held_back(&mut self, conn: ConnId, now: Now) {
         if let Some(attached) = self.connections.get(&conn).and_then(|connection| connection.attached) {
             self.expiry.update(attached.session, now.ms(), attached.timeout_ms);
         }
     }
 
-    /// Ends the sessions that have expired, and deletes at most one empty container.
+    /// Closes the sessions that have expired, and deletes at most one empty container.
     pub fn tick(&mut self, now: Now, out: &mut Output) {
         while let Some(session) = self.expiry.pop_due(now.ms()) {
             self.stats.sessions_expired += 1;
@@ -198,7 +198,7 @@ impl Core {
         self.expiry.buckets()
     }
 
-    /// Adds to the packet counters what the server exchanged without the core, namely four-letter words.
+    /// Adds packets that bypass the core (four-letter words) to the packet counters.
     pub fn count_packets(&mut self, received: u64, sent: u64) {
         self.stats.packets_received += received;
         self.stats.packets_sent += sent;
@@ -233,7 +233,7 @@ impl Core {
         }
     }
 
-    /// Closes a connection whose client broke the protocol or exceeded a limit, and counts it in the statistics.
+    /// Closes a connection whose client violated the protocol or exceeded a limit, and counts it in the statistics.
     fn refuse(&mut self, conn: ConnId, out: &mut Output) {
         self.stats.connections_refused += 1;
         self.close(conn, out);

@@ -3,18 +3,18 @@ use bytes::Bytes;
 use super::ConnId;
 use crate::state::Txn;
 
-/// Result of a call to the core, for the server to carry out.
+/// Result of a call to the core, for the server to execute.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Transactions to log, in this order. The effects of this output and of all later outputs must wait until these
     /// transactions are on disk.
     pub txns: Vec<Txn>,
-    /// Effects to carry out in this order.
+    /// Effects to execute in this order.
     pub effects: Vec<Effect>,
 }
 
 impl Output {
-    /// Returns whether there is nothing to carry out.
+    /// Returns whether there is nothing to execute.
     pub fn is_empty(&self) -> bool {
         self.txns.is_empty() && self.effects.is_empty()
     }

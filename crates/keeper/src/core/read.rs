@@ -8,12 +8,12 @@ use crate::wire::{
     event_frame,
 };
 
-/// Upper bound on the bytes of a multi-read's results, because a request of 1 MiB could ask for the largest znode tens of
-/// thousands of times.
+/// Upper bound on the bytes of a multi-read's results, because a request of 1 MiB could read the largest znode tens of thousands
+/// of times.
 const MULTI_READ_BYTES_MAX: usize = 16 << 20;
 
 impl Core {
-    /// Handles a request that changes no znode, and sets the watches it asks for.
+    /// Handles a request that changes no znode, and sets the requested watches.
     pub(super) fn read(&mut self, info: RequestInfo, body: &Bytes, out: &mut Output) -> Answer {
         let conn = info.conn;
         let result = match Request::decode(info.op, body) {
@@ -115,8 +115,8 @@ impl Core {
         }
     }
 
-    /// Performs the reads of a multi-read. Each read gets a result or an error of its own. Returns `None` if all results
-    /// together are too large.
+    /// Performs the reads of a multi-read. Each read gets its own result or error. Returns `None` if all results together are too
+    /// large.
     fn multi_read(&self, conn: ConnId, ops: &[MultiReadOp]) -> Option<Vec<MultiResult>> {
         let ids = self.connections.get(&conn).map_or(&[][..], |connection| connection.identities.as_slice());
         let mut bytes = 0_usize;
@@ -148,8 +148,8 @@ impl Core {
         }
     }
 
-    /// Sets a client's one-time watches again after a reconnect. If a watched znode has changed since the zxid `seen`, the
-    /// client gets the event at once, and no watch is set. Like ZooKeeper, this does not check ACLs.
+    /// Sets a client's one-time watches again after a reconnect. If a watched znode has changed since the zxid `seen`, the client
+    /// gets the event immediately, and no watch is set. Like ZooKeeper, this does not check ACLs.
     fn set_watches(&mut self, conn: ConnId, seen: i64, watches: &crate::wire::Watches, out: &mut Output) {
         for path in &watches.data {
             match self.state.stat(path) {

@@ -97,7 +97,7 @@ impl Core {
         }
     }
 
-    /// Sends the answer to a connect request. `session` is `None` if the client asked for a session that does not exist, or
+    /// Sends the response to a connect request. `session` is `None` if the client requested a session that does not exist, or
     /// gave a wrong password.
     fn send_response(
         &mut self,
@@ -113,7 +113,7 @@ impl Core {
         self.send(conn, connect_response_frame(&response), out);
     }
 
-    /// Ends a session that has timed out. Its connection is closed first, so that the client gets no watch events for the
+    /// Closes a session that has timed out. Its connection is closed first, so that the client gets no watch events for the
     /// deleted ephemeral znodes.
     pub(super) fn expire(&mut self, session: i64, now: Now, out: &mut Output) {
         debug!(session = format!("{session:#x}"), "session expired");

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use clock::Instant;
 
-/// Limits and times of a [`Core`](super::Core).
+/// Limits and timeouts of a [`Core`](super::Core).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Length of a tick, at least 1 ms. Sessions expire at multiples of a tick.
@@ -27,7 +27,7 @@ pub struct Settings {
     pub watch_bytes_max: usize,
     /// Upper bound on the identities of one connection. A further `auth` request fails like one with wrong credentials.
     pub identities_per_connection_max: usize,
-    /// Upper bound on open sessions. A connection that would open a further session is closed without an answer.
+    /// Upper bound on open sessions. A connection that would open a further session is closed without a response.
     pub sessions_max: usize,
     /// Interval at which containers that have lost their last child are deleted (ZooKeeper's
     /// `znode.container.checkIntervalMs`).
@@ -65,12 +65,12 @@ impl Settings {
         u64::try_from(self.tick.as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    /// Returns the session timeout for a client that asks for `wanted_ms`.
+    /// Returns the session timeout for a client that requests `wanted_ms`.
     pub(super) fn session_timeout_ms(&self, wanted_ms: i32) -> i32 {
         let millis = |limit: Option<Duration>, ticks: u32| {
             i32::try_from(limit.unwrap_or(self.tick * ticks).as_millis()).unwrap_or(i32::MAX)
         };
-        // The longest timeout is applied last, so it wins if the two bounds contradict each other.
+        // The maximum is applied last, so it takes precedence if the two bounds contradict each other.
         wanted_ms.max(millis(self.session_timeout_min, 2)).min(millis(self.session_timeout_max, 20))
     }
 }

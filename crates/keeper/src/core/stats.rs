@@ -63,7 +63,7 @@ pub struct ConnectionStats {
     pub packets_sent: u64,
     /// Time at which the connection was opened, in milliseconds since 1970.
     pub established_ms: i64,
-    /// ZooKeeper's short name of the last answered operation; "NA" before the first.
+    /// ZooKeeper's short name of the last completed operation; "NA" before the first.
     pub last_op: &'static str,
     /// Xid of the last ordinary request; -1 before the first.
     pub last_cxid: i64,

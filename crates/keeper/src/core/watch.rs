@@ -106,8 +106,8 @@ impl WatchTable {
         heard
     }
 
-    /// Returns whether any connection watches `path`. This is enough to answer `checkWatches`, because ZooKeeper 3.8 does
-    /// not check either whose watch it is.
+    /// Returns whether any connection watches `path`. This suffices for `checkWatches`, because ZooKeeper 3.8 does not check the
+    /// watch's owner either.
     pub(super) fn is_watched(&self, path: &str) -> Result<bool, NoAncestors> {
         if path.is_empty() {
             return Ok(false);
@@ -118,7 +118,7 @@ impl WatchTable {
         if self.paths.contains_key(path) {
             return Ok(true);
         }
-        // If there is any recursive watch, ZooKeeper goes on to search the ancestors, and fails on such a path.
+        // If there is any recursive watch, ZooKeeper also searches the ancestors, and fails on such a path.
         if !self.recursive.is_empty() && !path.starts_with('/') {
             return Err(NoAncestors);
         }
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn each_mode_fires_for_its_events_and_paths() {
-        // (mode, watched, event at, about children) -> (heard, still there)
+        // (mode, watched path, event path, is a child event, fires, remains)
         let rows = [
             (Mode::Once, "/a", "/a", false, true, false),
             (Mode::Once, "/a", "/a", true, true, false),
@@ -317,7 +317,7 @@ mod tests {
     fn only_ancestors_of_watched_lengths_are_looked_up() {
         let mut table = WatchTable::default();
         table.add("/elsewhere", A, Mode::Recursive);
-        // To look each of these up takes a minute of hashing.
+        // Looking up every ancestor of this path would take a minute of hashing.
         let deep = "/a".repeat(200_000);
         assert_eq!(table.trigger(&deep, false), []);
         table.add(&deep[..100_000], B, Mode::Recursive);

@@ -3,8 +3,7 @@ use super::{ConnId, Core, Output, Settings, WatchCounts};
 use crate::state::{Change, ChangeKind, permitted};
 use crate::wire::{AddWatchMode, Code, EventKind, Perms, WatchedEvent, WatcherKind, event_frame};
 
-/// Estimated memory of a watch in bytes, not counting its path. Serves to find the connection whose watches take the most
-/// memory.
+/// Estimated memory of a watch in bytes, not counting its path. Used to find the connection whose watches take the most memory.
 const WATCH_BYTES: usize = 128;
 
 /// All watches on data and on children. A watch on the existence of a znode is stored as a watch on its data.
@@ -98,7 +97,7 @@ impl Watches {
 impl Core {
     /// Sends watch events for `changes`, in their order.
     ///
-    /// A client that may not read the znode gets no event, but its one-time watch is removed all the same.
+    /// A client that may not read the znode gets no event, but its one-time watch is still removed.
     pub(super) fn fire(&mut self, changes: &[Change], out: &mut Output) {
         for change in changes {
             let (kind, heard) = self.watches.trigger(change);

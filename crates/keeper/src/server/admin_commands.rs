@@ -1,4 +1,4 @@
-//! ZooKeeper's four-letter words (`ruok`, `srvr`, `mntr` …): plain-text queries for operators and monitoring, answered in
+//! ZooKeeper's four-letter words (`ruok`, `srvr`, `mntr` …): plain-text queries for operators and monitoring, with responses in
 //! the formats of ZooKeeper 3.8.0.
 
 use std::collections::BTreeMap;
@@ -39,8 +39,8 @@ pub(super) enum AdminCommand {
 }
 
 impl AdminCommand {
-    /// Returns the command that the first four bytes of a connection stand for; `None` if an ordinary request begins. A
-    /// request cannot be mistaken for a command, because the letters would be a frame length above every limit.
+    /// Returns the command that the first four bytes of a connection encode; `None` if an ordinary request begins. A request
+    /// cannot be mistaken for a command, because the letters would be a frame length above every limit.
     pub(super) fn parse(first: [u8; 4]) -> Option<Self> {
         Some(match &first {
             b"ruok" => Self::Ruok,
@@ -65,8 +65,8 @@ impl AdminCommand {
         })
     }
 
-    /// Refuses commands that show session ids or reset counters unless `peer` is on this machine. With a session's id, any
-    /// client could close that session's connection by trying to resume it with a wrong password.
+    /// Denies commands that show session ids or reset counters unless `peer` is on this machine. With a session's id, any client
+    /// could close that session's connection by trying to resume it with a wrong password.
     fn restricted_for(self, peer: Option<IpAddr>) -> Self {
         if peer.is_some_and(|peer| peer.to_canonical().is_loopback()) {
             return self;
@@ -81,7 +81,7 @@ impl AdminCommand {
     }
 }
 
-/// Executes a command that came in on the connection `asker`, and returns the answer.
+/// Executes a command received on the connection `asker`, and returns the response.
 pub(super) fn answer(server: &mut Connections, asker: ConnId, command: AdminCommand) -> String {
     let mut text = String::new();
     let peer = server.core.connections().find(|info| info.conn == asker).map(|info| info.peer.ip());
@@ -227,7 +227,7 @@ fn describe_connection(
     brief: bool,
 ) -> fmt::Result {
     let stats = info.stats;
-    // The asking connection has sent one command and is not read any more.
+    // The requesting connection has sent one command and is no longer read.
     let asks = info.conn == asker;
     let (interest, received) = if asks { (0, 1) } else { (1, stats.packets_received) };
     let queued = server.outstanding_of(info.conn);

@@ -1,6 +1,6 @@
 //! Admission to a private server: only root and the server's own user may connect from this machine.
 //!
-//! The kernel is asked on threads of their own, so that a slow answer delays neither the sessions nor other connections.
+//! User lookups run on blocking threads, so that a slow lookup delays neither the sessions nor other connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use tracing::{info, warn};
 use super::LOG_PERIOD;
 use super::net::Stream;
 
-/// Upper bound on the connections whose users are being asked for. At the bound, no further connection is accepted.
+/// Upper bound on concurrent user lookups. At the bound, no further connection is accepted.
 const ASKED_MAX: usize = 16;
 
-/// Asks who opened the connection from an address.
+/// A function that looks up the user who opened the connection from an address.
 type Question = fn(&Stream, SocketAddr) -> io::Result<Opener>;
 
 /// Accepted connections of a private server that may not be served yet. Dropping it closes them.
@@ -29,7 +29,7 @@ pub(super) struct Admission {
     gone: LogLimiter,
 }
 
-/// A connection, and who opened it.
+/// A connection and the result of its user lookup.
 #[derive(Debug)]
 pub(super) struct Answered {
     stream: Stream,
@@ -54,7 +54,7 @@ impl Admission {
         self.asked.len() < ASKED_MAX
     }
 
-    /// Begins to ask who opened a connection.
+    /// Starts the user lookup for a connection.
     pub(super) fn ask(&mut self, stream: Stream, peer: SocketAddr) {
         let question = self.question;
         self.asked.spawn_blocking(move || {
@@ -63,7 +63,7 @@ impl Admission {
         });
     }
 
-    /// Waits for the next answer; `None` if nothing was asked. The error is a panic.
+    /// Waits for the next lookup to finish; `None` if none is pending. An error means that the lookup panicked.
     ///
     /// # Cancel safety
     /// Cancel safe: no connection is lost.
@@ -76,7 +76,7 @@ impl Admission {
         let Answered { stream, peer, opener } = answered;
         match opener {
             Ok(Opener::User(user)) if user == 0 || Some(user) == self.own_user => Some((stream, peer)),
-            // Only where the operator trusts the network, see `Options::private`.
+            // Reachable only if the operator trusts the network; see `Options::private`.
             Ok(Opener::Elsewhere) => Some((stream, peer)),
             Ok(Opener::User(user)) => {
                 if let Some(suppressed) = self.refused.due(now) {
@@ -84,7 +84,7 @@ impl Admission {
                 }
                 None
             }
-            // Also whoever only looks whether the port is open.
+            // This includes probes that only check whether the port is open.
             Ok(Opener::Unknown) => {
                 if let Some(suppressed) = self.gone.due(now) {
                     info!(%peer, suppressed, "rejected a connection: it was closed before its user could be identified");

@@ -23,8 +23,8 @@ pub(super) struct Connection<S> {
     connections: Rc<RefCell<Connections>>,
     /// Received bytes of requests that were not executed yet.
     input: BytesMut,
-    /// Result of the last attempt to execute requests from `input`. After `Blocked`, `input` may hold complete requests that
-    /// a limit keeps back.
+    /// Result of the last attempt to execute requests from `input`. After `Blocked`, `input` may hold complete requests that a
+    /// limit has deferred.
     progress: Progress,
 }
 
@@ -52,7 +52,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Flushed::Readable => {}
             }
-            // Requests that a limit kept back are executed before new ones are read.
+            // Requests that a limit has deferred are executed before new ones are read.
             if self.progress == Progress::Blocked {
                 self.progress = connections.execute(self.conn, &mut self.input);
                 connections.return_buffer(self.conn, &mut self.input, false);
@@ -68,7 +68,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             connections.return_buffer(self.conn, &mut self.input, shared);
             match read {
-                // Yields, so that the disk task writes these changes while this connection reads on.
+                // Yields, so that the disk task writes these changes while this connection continues to read.
                 Poll::Ready(Ok(1..)) if connections.leaves_disk_idle() => break,
                 Poll::Ready(Ok(1..)) => {}
                 Poll::Ready(Ok(0) | Err(_)) => return Poll::Ready(()),

@@ -9,7 +9,7 @@ use super::Options;
 use super::outbox::Outbox;
 use crate::core::{ConnId, Effect};
 
-/// What the engine thread stores about a connection, except for the socket, which belongs to the connection's task.
+/// The engine thread's state for a connection, except for the socket, which belongs to the connection's task.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
     pub(super) peer: SocketAddr,
@@ -21,7 +21,7 @@ pub(super) struct ConnectionState {
     pub(super) greeted: bool,
     /// Number of executed requests whose replies wait for the disk.
     pub(super) outstanding: usize,
-    /// Received bytes that are not executed yet, because the request is incomplete or a limit keeps it back.
+    /// Received bytes that are not executed yet, because the request is incomplete or a limit has deferred it.
     pub(super) partial: usize,
     pub(super) phase: Phase,
     pub(super) waker: Option<Waker>,
@@ -35,7 +35,7 @@ pub(super) enum Phase {
     Leaving,
     /// The connection closes once `outbox` is empty. Nothing more is read.
     Closing,
-    /// The connection closes at once, and unsent bytes are dropped.
+    /// The connection closes immediately, and unsent bytes are dropped.
     Cut,
 }
 
@@ -59,7 +59,7 @@ impl ConnectionState {
         self.outbox.len() + self.partial
     }
 
-    /// Closes the connection at once. Returns the number of buffered bytes that were dropped.
+    /// Closes the connection immediately. Returns the number of buffered bytes that were dropped.
     pub(super) fn cut(&mut self) -> usize {
         let held = self.buffered();
         self.outbox = Outbox::default();
@@ -81,7 +81,7 @@ impl ConnectionState {
         }
     }
 
-    /// Carries out an effect of the core on this connection: queues a frame for sending, or begins to close the connection.
+    /// Executes an effect of the core on this connection: queues a frame for sending, or begins to close the connection.
     pub(super) fn apply(&mut self, effect: Effect) {
         match effect {
             Effect::Send { frame, .. } => {

@@ -56,7 +56,7 @@ pub(super) struct Connections {
     scratch: BytesMut,
     address: SocketAddr,
     started: Instant,
-    /// Number of connections refused because `connections_max` were open.
+    /// Number of connections rejected because `connections_max` were open.
     rejected: u64,
     snapshots: u64,
     refused: LogLimiter,
@@ -79,7 +79,7 @@ pub(super) enum Flushed {
 pub(super) enum Progress {
     /// All complete requests were executed, so more bytes are needed.
     NeedsBytes,
-    /// A limit keeps back the next request, or the connection is closing; [`Connections::flush`] tells which.
+    /// A limit defers the next request, or the connection is closing; [`Connections::flush`] determines which.
     Blocked,
 }
 
@@ -153,7 +153,7 @@ impl Connections {
         self.clock.now().since(self.started)
     }
 
-    /// Returns the number of connections refused because `connections_max` were open.
+    /// Returns the number of connections rejected because `connections_max` were open.
     pub(super) fn rejected(&self) -> u64 {
         self.rejected
     }
@@ -340,9 +340,8 @@ impl Connections {
         progress
     }
 
-    /// Carries out the effects that depend on no unwritten transaction, and notifies the disk task if there are transactions
-    /// to write. That task runs only after all connections that are ready, so that one sync covers the transactions of all
-    /// of them.
+    /// Executes the effects that depend on no unwritten transaction, and notifies the disk task if there are transactions to
+    /// write. That task runs only after all connections that are ready, so that one sync covers the transactions of all of them.
     fn settle(&mut self) {
         if let Some(group) = self.groups.settle() {
             self.release(group);
@@ -366,7 +365,7 @@ impl Connections {
         Some((txns, image))
     }
 
-    /// Carries out the effects that waited for the oldest `groups` groups of transactions, which are on disk now.
+    /// Executes the effects that waited for the oldest `groups` groups of transactions, which are on disk now.
     pub(super) fn synced(&mut self, groups: usize, txns: Vec<Txn>, snapshot_due: bool) {
         self.snapshot_wanted |= snapshot_due;
         self.synced_zxid = txns.last().map_or(self.synced_zxid, |txn| txn.zxid);
@@ -503,7 +502,7 @@ impl Connections {
         if connection.phase != Phase::Open || !self.reading || !within {
             return Flushed::Waiting;
         }
-        // Four-letter words are answered even while the disk is slow.
+        // Four-letter words are served even while the disk is slow.
         let may_be_command = !connection.greeted && progress == Progress::NeedsBytes;
         if self.groups.are_full(self.options.group_txns_max) && !may_be_command {
             self.waiting_for_disk.push(conn);
@@ -538,7 +537,7 @@ impl Connections {
         }
     }
 
-    /// Stops reading from all connections. Requests already received are still executed, written and answered.
+    /// Stops reading from all connections. Requests already received are still executed, written and acknowledged.
     pub(super) fn stop_reading(&mut self) {
         self.reading = false;
     }

@@ -5,12 +5,12 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// Manner in which a server is to end.
+/// The requested shutdown mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ending {
-    /// End once every request that was read is on disk and answered.
+    /// Stop once every request that was read is on disk and has been replied to.
     Stop,
-    /// End at once.
+    /// Stop immediately.
     Abort,
 }
 
@@ -38,7 +38,7 @@ impl Control {
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Pauses the engine at its next step, or resumes it. Has no effect on a server that is ending.
+    /// Pauses the engine at its next step, or resumes it. Has no effect on a server that is shutting down.
     pub(super) fn pause(&self, paused: bool) {
         let mut wanted = self.lock();
         wanted.paused = paused && wanted.ending.is_none();
@@ -47,7 +47,7 @@ impl Control {
         self.notify.notify_one();
     }
 
-    /// Asks the server to end. An abort can follow a stop, but not the other way round.
+    /// Requests a shutdown. An abort overrides a graceful stop, but not vice versa.
     pub(super) fn end(&self, ending: Ending) {
         let mut wanted = self.lock();
         wanted.paused = false;
@@ -58,12 +58,12 @@ impl Control {
         self.notify.notify_one();
     }
 
-    /// Returns the requested ending, if the server is to end.
+    /// Returns the requested shutdown mode, if any.
     pub(super) fn ending(&self) -> Option<Ending> {
         self.lock().ending
     }
 
-    /// Returns whether the server is to end at once.
+    /// Returns whether an abort was requested.
     pub(super) fn aborted(&self) -> bool {
         self.aborted.load(Ordering::Acquire)
     }

@@ -1,4 +1,4 @@
-//! The engine thread: its main loop, and its graceful and immediate ends.
+//! The engine thread: its main loop, graceful shutdown and abort.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -28,11 +28,11 @@ use crate::store::{self, Space, Store};
 /// Outcome of a server's run.
 #[derive(Clone, Debug)]
 pub(super) enum Ended {
-    /// The server ended as it was asked to.
+    /// The server stopped as requested.
     Stopped,
-    /// The server was asked to stop but missed its deadline. `hangs` is set if its log thread still waits for the disk.
+    /// The server missed the deadline of a requested shutdown. `hangs` is set if its log thread is still blocked on the disk.
     CutOff { hangs: bool },
-    /// The server failed without being asked to end.
+    /// The server failed.
     Failed(Failure),
 }
 
@@ -90,7 +90,7 @@ fn serve(setup: Setup) -> Ended {
             }
         };
         if ready.send(Ok(started.listener.address())).is_err() {
-            // The caller of `Server::start` has given up.
+            // The caller of `Server::start` has dropped its future.
             started.control.end(Ending::Abort);
         }
         started.run().await
@@ -279,13 +279,13 @@ impl Engine {
         }
     }
 
-    /// Returns the time until the next task of the engine's timer. It is never longer than the interval between two
+    /// Returns the time until the engine's timer next has to fire. It is never longer than the interval between two
     /// [sweeps](Connections::sweep), because the server's clock may run differently from tokio's.
     fn wait(&self) -> Duration {
         let connections = self.connections.borrow();
         let sweep = if connections.count() == 0 { Duration::from_secs(60) } else { self.sweep_every };
         let expiry = connections.next_expiry().map(|deadline| deadline.since(self.clock.now()));
-        // Deadlines are in whole milliseconds; one more makes sure that they have passed.
+        // Deadlines are in whole milliseconds; one more ensures that they have passed.
         expiry.map_or(sweep, |expiry| sweep.min(expiry + Duration::from_millis(1)))
     }
 
@@ -357,8 +357,8 @@ impl Engine {
         }
     }
 
-    /// Finishes all requests that were read, then closes the connections, and then the log. Returns whether the log was
-    /// closed in order.
+    /// Finishes all requests that were read, then closes the connections, and then the log. Returns whether the log was closed
+    /// gracefully.
     async fn wind_down(&mut self) -> Result<bool, Failure> {
         self.connections.borrow_mut().stop_reading();
         while !self.connections.borrow().is_settled() {
@@ -385,7 +385,7 @@ impl Engine {
         }
     }
 
-    /// Ends at once: closes all connections, and lets the log thread finish its current write.
+    /// Stops immediately: closes all connections, and lets the log thread finish its current write.
     async fn abort(mut self) -> Ended {
         self.control.end(Ending::Abort);
         let within = self.connections.borrow().options.stop_timeout;
@@ -406,7 +406,7 @@ async fn accept(listener: &Listener, not_before: Option<Instant>) -> std::io::Re
     listener.accept().await
 }
 
-/// Task that passes transactions to the log thread, and carries out their effects once they are on disk.
+/// Task that passes transactions to the log thread, and executes their effects once they are on disk.
 struct Disk {
     connections: Rc<RefCell<Connections>>,
     commit: Rc<Notify>,
@@ -462,7 +462,7 @@ impl Disk {
     }
 }
 
-/// Determines why the disk task ended.
+/// Determines why the disk task exited.
 fn disk_ended(ended: Option<Result<Result<(), Failure>, JoinError>>) -> Failure {
     match ended {
         Some(Ok(Err(failure))) => failure,

@@ -13,7 +13,7 @@ pub enum StartError {
     /// An option is out of range.
     #[error("invalid keeper options: {0}")]
     Options(InvalidOptions),
-    /// The data directory cannot be opened. The source error says what to do about it.
+    /// The data directory cannot be opened. The source error includes a hint.
     #[error("failed to open the keeper's data")]
     Store(#[source] crate::store::OpenError),
     /// The server cannot listen on the address.
@@ -25,15 +25,15 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// The operating system refused to start a thread, or the async runtime of a thread.
+    /// A thread or its async runtime could not be started.
     #[error("failed to start the keeper's threads")]
     Thread(#[source] io::Error),
-    /// The server ended while it was starting.
+    /// The server exited during startup.
     #[error("the keeper exited during startup")]
     Ended(#[source] Failure),
 }
 
-/// Reason why a running server ended.
+/// Reason why a running server exited.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -49,12 +49,12 @@ pub enum Failure {
     Stopped,
 }
 
-/// Error from [`Server::stop`](super::Server::stop). The threads have ended, except for a log thread that hangs in the
-/// disk.
+/// Error from [`Server::stop`](super::Server::stop). The threads have exited, except for a log thread that is blocked on disk
+/// I/O.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StopError {
-    /// The server had failed before it was asked to stop.
+    /// The server had failed before the stop was requested.
     #[error("the keeper had already exited")]
     Ended(#[source] Failure),
     /// The stop took longer than `stop_timeout`, and the server was aborted. Acknowledged writes are on disk.

@@ -1,4 +1,4 @@
-//! Grace period for sessions after the server itself was stalled: it could not hear its clients then.
+//! Grace period for sessions after a stall of the server, during which it could not receive their pings.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(super) struct ExpiryGrace {
 }
 
 impl ExpiryGrace {
-    /// Notes that the next check of the sessions is planned for `at`.
+    /// Records that the next check of the sessions is planned for `at`.
     pub(super) fn plan(&mut self, at: Instant) {
         self.planned = Some(at);
     }
@@ -49,7 +49,7 @@ mod tests {
         let tick = Duration::from_secs(2);
         let at = |ms: u64| Instant::from_nanos(ms * 1_000_000);
         let mut grace = ExpiryGrace::default();
-        // (planned for, looked at, may judge)
+        // (planned time, actual time, sessions may expire)
         for (planned, looked, judges) in [
             (1_000, 1_000, true),
             (2_000, 2_999, true),

@@ -104,7 +104,7 @@ impl Groups {
     }
 
     /// Takes the effects that precede all transactions of the group being filled. If the log thread is writing groups, the
-    /// effects are added to the last of these groups. Otherwise they are returned, to be carried out now.
+    /// effects are added to the last of these groups. Otherwise they are returned, to be executed now.
     pub(super) fn settle(&mut self) -> Option<Group> {
         let whole = !self.has_changes();
         if let Some(last) = self.syncing.back_mut() {
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(groups.hand_over().map(|txns| txns.len()), Some(1));
         assert_eq!(groups.hand_over(), None);
 
-        // A read behind it, and another change with a read in front.
+        // A read after the change, then another read followed by a second change.
         groups.gathered.output.effects.push(closes(4));
         assert_eq!(left(groups.settle()), []);
         groups.gathered.output.effects.push(closes(5));

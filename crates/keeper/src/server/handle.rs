@@ -11,17 +11,17 @@ use super::engine::{self, Ended};
 use super::log::BeforeSync;
 use super::{Failure, Options, StartError, StopError};
 
-/// A running ZooKeeper-protocol server with threads of its own.
+/// A running ZooKeeper-protocol server with its own threads.
 ///
-/// Dropping it aborts the server without waiting for its threads. Use [`stop`](Server::stop) or [`abort`](Server::abort) to
-/// wait for them.
+/// Dropping it aborts the server without waiting for its threads. Use [`stop`](Server::stop) or [`abort`](Server::abort) to wait
+/// for them.
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
     running: Running,
 }
 
-/// The engine thread. Aborts the server when dropped, so that a cancelled start leaves nothing running.
+/// The engine thread. Aborts the server when dropped, so that a canceled start leaves nothing running.
 #[derive(Debug)]
 struct Running {
     control: Arc<Control>,
@@ -83,9 +83,9 @@ impl Server {
         self.running.ended().await.into_failure()
     }
 
-    /// Stops gracefully: accepts and reads nothing more, syncs and answers all requests that were read, closes the
-    /// connections and joins the threads. Sessions stay open, and their clients can resume them if the server starts again
-    /// within their timeouts.
+    /// Stops gracefully: accepts and reads nothing more, syncs and replies to all requests that were read, closes the connections
+    /// and joins the threads. Sessions stay open, and their clients can resume them if the server starts again within their
+    /// timeouts.
     ///
     /// # Errors
     /// When the server had failed before, or took longer than `stop_timeout` and was aborted.
@@ -101,18 +101,17 @@ impl Server {
         }
     }
 
-    /// Ends the server as `kill -9` ends a process: writes not yet on disk are lost, and connections are cut. Joins the
-    /// threads.
+    /// Aborts the server like `kill -9`: writes not yet on disk are lost, and connections are dropped. Joins the threads.
     ///
     /// # Cancel safety
-    /// If dropped, the server still ends.
+    /// If dropped, the server is still aborted.
     pub async fn abort(mut self) {
         self.running.control.end(Ending::Abort);
         self.running.join().await;
     }
 
-    /// Pauses the server as SIGSTOP pauses a process: connections stay open, but nothing is read or answered. No session
-    /// expires because of it: after [`resume`](Server::resume), clients have one tick to send a ping.
+    /// Pauses the server as SIGSTOP pauses a process: connections stay open, but nothing is read or sent. No session expires
+    /// because of it: after [`resume`](Server::resume), clients have one tick to send a ping.
     pub fn pause(&self) {
         self.running.control.pause(true);
     }
@@ -136,7 +135,7 @@ impl Running {
         }
     }
 
-    /// Waits for the outcome and joins the engine thread. The engine ends within its own deadlines.
+    /// Waits for the outcome and joins the engine thread. The engine exits within its own deadlines.
     async fn join(&mut self) -> Ended {
         let ended = self.ended().await;
         if matches!(ended, Ended::CutOff { hangs: true }) {
@@ -144,7 +143,7 @@ impl Running {
             self.thread.take();
         }
         if let Some(thread) = self.thread.take() {
-            // The thread ends right after it has reported its outcome.
+            // The thread exits right after it has reported its outcome.
             let _ = thread.join();
         }
         ended

@@ -19,16 +19,16 @@ use super::group::GROUPS_MAX;
 use crate::state::{Image, Txn};
 use crate::store::{SnapshotDone, SnapshotJob, Space, Store};
 
-/// Capacity of the queues to and from the log thread. It suffices for all groups and for the messages that end a snapshot
-/// and the server, so senders never have to wait.
+/// Capacity of the queues to and from the log thread. It suffices for all groups and for the snapshot completion and shutdown
+/// messages, so senders never have to wait.
 const JOBS: usize = GROUPS_MAX + 4;
 
 enum Job {
     /// Write and sync these transactions. Then begin a snapshot, if there is an image of the state.
     Write { txns: Vec<Txn>, state_bytes: u64, snapshot: Option<Snapshot> },
-    /// The snapshot's thread has ended; `None` if it panicked.
+    /// The snapshot's thread has exited; `None` if it panicked.
     SnapshotDone(Option<SnapshotDone>),
-    /// Close the log in order and end.
+    /// Close the log gracefully and exit.
     Close,
 }
 
@@ -68,7 +68,7 @@ fn start_snapshot(
     done: SyncSender<Job>,
 ) -> io::Result<JoinHandle<()>> {
     Builder::new().name("keeper-snapshot".to_owned()).spawn(move || {
-        // A panic costs this snapshot only. The panic handler has printed it.
+        // A panic fails only this snapshot. The panic handler has printed it.
         let written = catch_unwind(AssertUnwindSafe(work)).ok();
         let _ = done.send(Job::SnapshotDone(written));
     })
@@ -82,7 +82,7 @@ impl Jobs {
     /// Queues the transactions of a group, and a snapshot if there is an image. `state_bytes` is the size of the state after
     /// the transactions.
     pub(super) fn write(&self, txns: Vec<Txn>, state_bytes: u64, image: Option<Image>) {
-        // If the thread has ended, its reports tell why.
+        // If the thread has exited, its reports contain the reason.
         let snapshot = image.map(|image| Snapshot { image, done: self.0.clone() });
         let _ = self.0.send(Job::Write { txns, state_bytes, snapshot });
     }
@@ -96,7 +96,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Starts the log thread. Returns its handle and its reports, which end when the thread ends.
+    /// Starts the log thread. Returns its handle and its reports, whose channel closes when the thread exits.
     pub(super) fn start(
         store: Store,
         before_sync: BeforeSync,
@@ -124,14 +124,14 @@ impl Log {
         &self.jobs
     }
 
-    /// Asks the thread to close the log after all groups queued so far. After an abort it ends without closing the log.
+    /// Requests that the thread close the log after all groups queued so far. After an abort, it exits without closing the log.
     pub(super) fn close(&self) {
         let _ = self.jobs.0.send(Job::Close);
     }
 
     /// Joins the thread. Call this after its last report, so that it does not block.
     pub(super) fn join(self) {
-        // A panic shows in the missing last report.
+        // A panic is detected by the missing last report.
         let _ = self.thread.join();
     }
 }
@@ -146,13 +146,13 @@ struct Writer {
 }
 
 impl Writer {
-    /// Runs the thread until the server ends. Before its last report, the thread waits for a running snapshot to end.
+    /// Runs the thread until the server shuts down. Before its last report, the thread waits for a running snapshot to finish.
     fn run(mut self, queue: &Receiver<Job>) {
         let last = self.serve(queue);
         if let Some(snapshot) = self.snapshot.take() {
-            // A snapshot may take longer than the server has for its end.
+            // A snapshot may take longer than the shutdown timeout.
             self.store.give_up_snapshots();
-            // The result does not matter any more.
+            // The result no longer matters.
             let _ = snapshot.join();
         }
         let last = match last {
@@ -172,7 +172,7 @@ impl Writer {
         }
     }
 
-    /// Handles jobs until the server ends. Returns whether the log is to be closed in order.
+    /// Handles jobs until the server shuts down. Returns whether the log should be closed gracefully.
     fn serve(&mut self, queue: &Receiver<Job>) -> io::Result<bool> {
         let mut deferred = VecDeque::new();
         loop {
@@ -184,8 +184,8 @@ impl Writer {
             match job {
                 Some(Job::Write { mut txns, mut state_bytes, mut snapshot }) => {
                     let mut groups = 1;
-                    // One sync covers all waiting groups. An image must be taken right after its own group, so no group is
-                    // added behind one.
+                    // One sync covers all waiting groups. An image must be taken right after its own group, so no group is added
+                    // after one.
                     while snapshot.is_none() && deferred.is_empty() {
                         match queue.try_recv() {
                             Ok(Job::Write { txns: mut more, state_bytes: bytes, snapshot: image }) => {

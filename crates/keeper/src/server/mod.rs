@@ -3,14 +3,14 @@
 //! ```text
 //!       clients                engine thread (keeper)                           log thread (keeper-log)
 //!    ┌──────────┐   ┌───────────────────────────────────────────────┐         ┌──────────────────────────┐
-//! ──▶│ listener │──▶│ main loop: accept, timers, sweep, the end     │         │                          │
+//! ──▶│ listener │──▶│ main loop: accept, timers, sweep, shutdown    │         │                          │
 //!    └──────────┘   │                                               │         │                          │
 //!                   │ connection tasks        Connections           │         │                          │
-//!                   │ ┌───────┐  requests  ┌──────┐  changes        │ groups  │ append all that are there│
+//!                   │ ┌───────┐  requests  ┌──────┐  changes        │ groups  │ append all waiting groups│
 //! ═════requests════▶│ │ read  │───────────▶│ Core │──▶ gathered ────┼────────▶│ fdatasync once           │
 //!                   │ │       │            └──┬───┘    (disk task)  │         │                          │
 //!                   │ │       │    effects    ▼                     │ synced  │                          │
-//! ◀════replies══════│ │ write │◀── outbox ◀── wait beside their ◀───┼─────────│                          │
+//! ◀════replies══════│ │ write │◀── outbox ◀── wait with their ◀─────┼─────────│                          │
 //!                   │ └───────┘               group                 │         └───────────┬──────────────┘
 //!                   └───────────────────────────────────────────────┘                     │ image, when due
 //!                                                                             ┌───────────▼──────────────┐
@@ -18,10 +18,10 @@
 //!                                                                             └──────────────────────────┘
 //! ```
 //!
-//! While the log thread syncs, the engine goes on executing requests and hands over their transactions in groups; the next
-//! sync covers all of them. The effects of a request (replies, watch events) are held until every transaction executed
-//! before them is on disk, also for reads. If no transaction is waiting, a read is answered at once. Effects never leave the
-//! engine thread: they are kept with the group that they wait for.
+//! While the log thread syncs, the engine continues to execute requests and hands over their transactions in groups; the next
+//! sync covers all of them. The effects of a request (replies, watch events) are held until every transaction executed before
+//! them is on disk, also for reads. If no transaction is waiting, a read is served immediately. Effects never leave the engine
+//! thread: they are kept with the group that they wait for.
 //!
 //! # Limits
 //!
@@ -47,14 +47,15 @@
 //!
 //! - **Clients never see a result that a crash could undo**, and they see results in the order of execution. Counters in
 //!   four-letter words include requests that are not on disk yet; the zxid there is that of the last synced transaction.
-//! - **No session expires because the server did not read its pings**: neither while its connection waits for the disk, nor
-//!   right after the engine was stalled.
-//! - **A failed write or sync ends the server**: connections are closed, [`Server::failed`] returns the reason, and nothing is
-//!   retried. A full volume is such a failure only once the reserve is used up.
-//! - **A panic ends the server**, whether in the engine or in the task of one connection.
-//! - **Every thread and task is joined.** The exception is a log thread that hangs in the disk when its server is aborted:
-//!   it ends by itself later, and a warning is logged.
-//! - **A private server reads nothing from a connection, and sends nothing,** before the kernel has said whose it is.
+//! - **No session expires because the server did not read its pings**: neither while its connection waits for the disk, nor right
+//!   after the engine was stalled.
+//! - **A failed write or sync terminates the server**: connections are closed, [`Server::failed`] returns the reason, and nothing
+//!   is retried. A full volume is such a failure only once the reserve is exhausted.
+//! - **A panic terminates the server**, whether in the engine or in the task of one connection.
+//! - **Every thread and task is joined.** The exception is a log thread that is blocked on disk I/O when its server is aborted:
+//!   it exits later, and a warning is logged.
+//! - **A private server reads nothing from a connection, and sends nothing,** before the kernel has identified the connecting
+//!   user.
 //! - Socket types are named only in `net.rs`.
 
 mod admin_commands;

@@ -47,7 +47,8 @@ impl Listener {
             let accepted = self.listener.accept().await;
             match accepted {
                 Ok((stream, peer)) => {
-                    // Small replies must not wait for one another. This fails if the client has disconnected.
+                    // Disable Nagle's algorithm, so that small replies are not delayed. This fails if the client has
+                    // disconnected.
                     if stream.set_nodelay(true).is_ok() {
                         return Ok((stream, peer));
                     }
@@ -59,7 +60,7 @@ impl Listener {
     }
 }
 
-/// Asks the kernel who opened the connection that was accepted from `peer`. Blocks: for some 60 µs, and for a second at most.
+/// Queries the kernel for the user who opened the connection from `peer`. Blocks for about 60 µs, and at most a second.
 pub(super) fn opener(stream: &Stream, peer: SocketAddr) -> io::Result<Opener> {
     access::opener(stream.local_addr()?, peer, access::inode(stream)?)
 }

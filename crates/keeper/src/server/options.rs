@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::core::Settings;
 
-/// Configuration of a [`Server`](super::Server). Start from [`Options::new`] and change single fields.
+/// Configuration of a [`Server`](super::Server). Start from [`Options::new`] and change individual fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Directory of the log, the snapshots and the lock file. Created if missing; used by one server at a time.
@@ -14,17 +14,17 @@ pub struct Options {
     /// Address for clients to connect to. Port 0 picks a free port, see [`Server::address`](super::Server::address).
     pub listen: SocketAddr,
     /// Whether only root and the server's own effective user may connect from this machine. The connections of other users are
-    /// closed before anything is read, without an answer. Connections from other machines and other network namespaces are
-    /// served: their users are not known here, and a server listens beyond loopback only where the operator has said that the
-    /// network is trusted (`--insecure`, `node.insecure`). Default `false`: everybody who reaches the address is served.
+    /// closed before anything is read, without a response. Connections from other machines and other network namespaces are
+    /// served: their users are not known here, and a server listens beyond loopback only where the operator has declared the
+    /// network trusted (`--insecure`, `node.insecure`). Default `false`: every client that reaches the address is served.
     pub private: bool,
     /// The tick, and the limits on sessions, requests, watches and containers.
     pub core: Settings,
-    /// Upper bound on open connections. Further connections are closed at once. The value is capped at three quarters of the
+    /// Upper bound on open connections. Further connections are closed immediately. The value is capped at three quarters of the
     /// files that the process may open. Default 4,096.
     pub connections_max: usize,
-    /// Upper bound on the requests of one connection that are executed and not yet answered. At the bound the connection is
-    /// not read. Default 2,000.
+    /// Upper bound on the requests of one connection that are executed but have no reply yet. At the bound the connection is not
+    /// read. Default 2,000.
     pub requests_outstanding_max: usize,
     /// Unsent bytes of replies at which the server stops reading from a connection, until the client has received some of
     /// these replies. Default 1 MiB.

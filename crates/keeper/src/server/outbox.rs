@@ -59,7 +59,7 @@ mod tests {
         for step in 1..2_000_u32 {
             outbox.push(&pushed.to_be_bytes());
             pushed += 1;
-            // Takes a little less than comes, and everything now and then.
+            // Consume more slowly than bytes are pushed, and occasionally drain everything.
             let take = if step % 500 == 0 { outbox.len() / 4 } else { (step % 2) as usize };
             for _ in 0..take {
                 assert_eq!(outbox.waiting().first_chunk(), Some(&taken.to_be_bytes()));

@@ -1,5 +1,5 @@
-//! A client that says anything, over a connection in memory to a server without a disk. The fuzz target in `tests/fuzz` and the
-//! tests below drive it.
+//! Sends arbitrary bytes over an in-memory connection to a server without a disk. Used by the fuzz target in `tests/fuzz` and by
+//! the tests below.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -23,15 +23,16 @@ use crate::core::Core;
 use crate::state::State;
 use crate::wire::{ConnectRequest, ConnectResponse, ReplyHeader, connect_request_frame, take_frame};
 
-/// Bytes that an answer may have. The longest one lists children or results of a multi, which the request has to name.
+/// Upper bound on a response, in bytes. The longest ones list children or the results of a multi, which the input has to create.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Tries one input. Its first byte says what the others are: everything that the client sends (0), its first frame (1), or, after a
-/// proper connect request, the next frame (2) or everything else (3). With the highest bit, the bytes arrive in small pieces.
+/// Runs one input. Its first byte selects the meaning of the rest: the client's whole byte stream (0), its first frame (1), or,
+/// after a valid connect request, the next frame (2) or the remaining stream (3). If the highest bit is set, the bytes arrive in
+/// small pieces.
 ///
 /// # Panics
-/// The server panics, does not close the connection after its client has, or answers with something else than frames or the text of
-/// a four-letter word.
+/// If the server panics, keeps the connection open after the client has closed it, or sends anything other than frames or the
+/// response to a four-letter word.
 pub fn check(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     let frame =
@@ -52,7 +53,8 @@ pub fn check(input: &[u8]) {
     }
 }
 
-/// The last frame may be cut off: a client that breaks the protocol is not waited for.
+/// Checks that `heard` consists of valid frames. The last may be truncated, because the server does not flush after a protocol
+/// violation.
 fn are_answers(heard: &[u8]) {
     let mut rest = BytesMut::from(heard);
     let mut next =
@@ -65,7 +67,7 @@ fn are_answers(heard: &[u8]) {
     }
 }
 
-/// Sends `said`, closes the connection once the server has nothing more to say, and returns what it has said.
+/// Sends `said`, closes the connection once the server is idle, and returns the bytes that the server sent.
 fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 2181));
     let options = Options::new("/dev/null", address);
@@ -92,7 +94,7 @@ fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     let talking = async {
         let (mut ear, mut mouth) = tokio::io::split(client);
         let say = async {
-            // An error is a server that has heard enough.
+            // An error means that the server has closed the connection.
             if mouth.write_all(said).await.is_ok() {
                 poll_fn(|_| if leaves.get() { Poll::Ready(()) } else { Poll::Pending }).await;
                 let _ = mouth.shutdown().await;
@@ -123,7 +125,7 @@ fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     heard
 }
 
-/// Runs a future until it is done, or nothing in memory can wake it.
+/// Polls a future until it completes or is pending without a wakeup.
 fn run<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     #[derive(Default)]
     struct Woken(AtomicBool);
@@ -154,7 +156,7 @@ mod tests {
         Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/corpus/stranger"))
     }
 
-    /// Returns a few conversations of real clients, with their names.
+    /// Returns named inputs that resemble the traffic of real clients.
     fn conversations() -> Vec<(&'static str, Vec<u8>)> {
         let create = Create { path: "/a".to_owned(), data: Some("1".into()), acl: Acl::open(), flags: 0 };
         let requests = [
@@ -180,7 +182,7 @@ mod tests {
         [("session", session)].into_iter().chain(words).collect()
     }
 
-    /// With `FUZZ_SEEDS` set, the conversations become inputs of the fuzz target.
+    /// With `FUZZ_SEEDS` set, also writes the inputs to the fuzz corpus.
     #[test]
     fn clients_are_answered() {
         let conversations = conversations();

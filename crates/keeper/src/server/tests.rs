@@ -1,4 +1,4 @@
-//! What needs a disk that is slow or broken.
+//! Tests that need a slow or failing disk.
 
 #[path = "../../tests/common/mod.rs"]
 mod common;
@@ -35,25 +35,25 @@ async fn start(change: impl FnOnce(&mut Options), before_sync: Hook) -> (TempDir
     (dir, server.expect("the server starts"))
 }
 
-/// A disk whose syncs each wait for a permit; all are permitted once the permits are dropped.
+/// Returns a hook that blocks each sync until it receives a permit. Dropping the sender unblocks all syncs.
 fn gate() -> (mpsc::Sender<()>, Hook) {
     let (permits, gate) = mpsc::channel();
     let hook = move || {
-        // An error is the dropped sender.
+        // An error means that the sender was dropped.
         let _ = gate.recv();
         Ok(())
     };
     (permits, Box::new(hook))
 }
 
-/// How many requests wait for the disk.
+/// Returns the number of requests that wait for the disk.
 async fn outstanding(address: SocketAddr) -> usize {
     let srvr = ask(address, b"srvr").await;
     let outstanding = srvr.lines().find_map(|line| line.strip_prefix("Outstanding: "));
     outstanding.and_then(|text| text.parse().ok()).expect("a number")
 }
 
-/// Waits until the server has read what was sent.
+/// Waits until the server has read `at_least` requests that wait for the disk.
 async fn until_outstanding(address: SocketAddr, at_least: usize) {
     until("the server has read the requests", async || outstanding(address).await >= at_least).await;
 }
@@ -64,7 +64,7 @@ const NOTHING_COMES: Duration = Duration::from_millis(100);
 async fn no_result_is_sent_before_its_sync() {
     let (permits, hook) = gate();
     let (_dir, server) = start(|_| {}, hook).await;
-    // The sessions are changes too.
+    // Opening a session also requires a sync.
     permits.send(()).expect("the log thread waits");
     let mut writer = Client::connect(server.address()).await;
     permits.send(()).expect("the log thread waits");
@@ -76,7 +76,7 @@ async fn no_result_is_sent_before_its_sync() {
     assert!(!reader.hears_within(NOTHING_COMES).await, "nor anybody else's read of it");
     until_outstanding(server.address(), 3).await;
 
-    // Gathered behind the group that is being synced, and synced with one more sync.
+    // These writes queue behind the group that is being synced, and share the next sync.
     writer.send_all(&[create("/b", b"2"), create("/c", b"3")]).await;
     permits.send(()).expect("the log thread waits");
     for (client, replies) in [(&mut writer, 2), (&mut reader, 1)] {
@@ -89,7 +89,7 @@ async fn no_result_is_sent_before_its_sync() {
     for _ in 0..2 {
         assert_eq!(writer.receive().await.expect("a reply").0.err, 0);
     }
-    // Nothing waits for the disk: reads do not either.
+    // With no pending writes, reads do not wait for the disk.
     assert_eq!(data(&mut reader, "/c").await.as_deref(), Some(b"3".as_slice()));
     drop(permits);
     server.stop().await.expect("it stops in order");
@@ -134,7 +134,7 @@ async fn no_session_expires_because_a_slow_disk_stops_reading() {
         let request = ConnectRequest { timeout_ms: 100, ..Default::default() };
         let mut client = Client::try_connect(server.address(), &request).await.expect("a session");
         let last = client.send_all(&["/1", "/2", "/3", "/4"].map(|path| create(path, b""))).await;
-        // Several times its timeout.
+        // Wait for several session timeouts.
         assert!(!client.hears_within(Duration::from_millis(700)).await);
         drop(permits);
         for xid in 1..=last {
@@ -214,7 +214,7 @@ async fn a_stop_answers_what_it_has_read() {
     until_outstanding(server.address(), 2).await;
     let ((), stopped) = tokio::join!(
         async {
-            // The stop is under way by then, and the disk answers only now.
+            // Unblock the disk only after the stop has begun.
             tokio::time::sleep(Duration::from_millis(20)).await;
             drop(permits);
         },

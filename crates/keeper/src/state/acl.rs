@@ -295,7 +295,7 @@ mod tests {
         let stored = |list: Result<Vec<Acl>, Code>| list.map(|list| list.len());
         assert_eq!(stored(fixup(plain(ENTRIES_MAX as i32), &[])), Ok(ENTRIES_MAX));
         assert_eq!(stored(fixup(plain(ENTRIES_MAX as i32 + 1), &[])), Err(Code::InvalidAcl));
-        // Each entry of a few bytes stands for all of these.
+        // Each short `auth` entry expands to all of these identities.
         let auth = |n| (0..n).map(|perms| of(perms, "auth", "")).collect::<Vec<_>>();
         let many: Vec<_> = (0..50).map(|n| id("digest", &format!("{n}:hash"))).collect();
         assert_eq!(stored(fixup(auth(20), &many)), Ok(ENTRIES_MAX));

@@ -89,7 +89,7 @@ impl<W: Write> Writer<W> {
         for entry in acl {
             self.signed(entry.perms.0.into())?;
             self.string(&entry.scheme)?;
-            // No stored ACL has a null id, because requests with one are refused.
+            // No stored ACL has a null id, because requests with one are rejected.
             self.string(entry.id.as_deref().unwrap_or_default())?;
         }
         Ok(())
@@ -221,7 +221,7 @@ mod tests {
         }
     }
 
-    /// The number at the front, and its length, as release 1 reads it: what is in its logs and images stays readable for it.
+    /// Decodes the leading number and its length as release 1 does, to check that it can still read new logs and images.
     fn released_unsigned(bytes: &[u8]) -> Option<(u64, usize)> {
         let mut number = 0;
         for (index, byte) in bytes.iter().take(10).enumerate() {

@@ -33,7 +33,7 @@ const SET_ACL: u8 = 5;
 /// Error from decoding a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
-    /// The transaction was written by a later version of the program.
+    /// The transaction was written by a newer release.
     #[error(
         "transaction format {found} was written by a newer release; this release supports format \
          {VERSION}"

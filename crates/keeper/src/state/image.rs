@@ -34,13 +34,13 @@ const ENTRY_BYTES: u64 = 48;
 /// Error from reading an image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// An IO operation failed.
+    /// An I/O operation failed.
     #[error("cannot read the image")]
     Io(#[source] io::Error),
     /// The data does not begin like an image.
     #[error("not a keeper state image")]
     NoImage,
-    /// The image was written by a later version of the program.
+    /// The image was written by a newer release.
     #[error("image format {found} was written by a newer release; this release supports format {VERSION}")]
     Version {
         /// Format version of the image.
@@ -76,7 +76,7 @@ impl fmt::Debug for Image {
 }
 
 impl State {
-    /// Returns an image of the present state.
+    /// Returns an image of the current state.
     #[must_use]
     pub fn image(&self) -> Image {
         // All other fields are derived from these.
@@ -93,7 +93,7 @@ impl State {
     /// reader.
     ///
     /// # Errors
-    /// [`ImageError`] if reading fails, or the data is no valid image.
+    /// [`ImageError`] if reading fails, or the data is not a valid image.
     pub fn read_from(input: impl Read) -> Result<Self, ImageError> {
         let mut input = Reader(input);
         if input.array()? != *MAGIC {
@@ -235,7 +235,7 @@ fn read_tree(input: &mut Reader<impl Read>) -> Result<Tree, ReadError> {
         }
         parent.children_left -= 1;
         let (name, node, children_left) = read_node(&mut acls, input)?;
-        // This also refuses an empty first name.
+        // This also rejects an empty first name.
         if name <= parent.last_name {
             return Err(ReadError::Corrupt("znode names are not sorted"));
         }

@@ -8,18 +8,18 @@
 //!                   └──────── State::read_from(image) + replay of later transactions
 //! ```
 //!
-//! This module does no IO, reads no clock and makes no random choices. It follows ZooKeeper 3.8.0 in standalone mode, as
+//! This module performs no I/O, reads no clock and makes no random choices. It follows ZooKeeper 3.8.0 in standalone mode, as
 //! shipped by Debian, including every zxid and stat field, with these differences:
 //!
-//! - The two znodes that define a quota below `/zookeeper/quota` are refused with [`Code::Unimplemented`](crate::wire::Code),
-//!   because quotas are not enforced. Znodes with a time to live are refused too, as by ZooKeeper's default configuration.
+//! - The two znodes that define a quota below `/zookeeper/quota` are rejected with [`Code::Unimplemented`](crate::wire::Code),
+//!   because quotas are not enforced. Znodes with a time to live are rejected too, as by ZooKeeper's default configuration.
 //! - ACLs are limited to 1,000 entries and 1 MiB, and those of one multi to 16 MiB, after `auth` entries have been replaced by
 //!   the client's identities. Longer ones are invalid.
 //! - Children, ephemeral znodes and the deletions of a closing session are sorted by path. ZooKeeper has no order for them.
 //! - A write always sees all writes before it. In ZooKeeper, a race can make it check an ACL that an earlier write has just
 //!   replaced.
 //!
-//! **Invariant**: every write uses exactly one zxid. A refused write changes nothing else.
+//! **Invariant**: every write uses exactly one zxid. A rejected write changes nothing else.
 //!
 //! **Invariant**: all output has a defined order, so this module uses no hash maps.
 

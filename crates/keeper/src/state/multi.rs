@@ -11,7 +11,7 @@ use crate::wire::{Acl, Code, MultiOp, MultiResult, Reply};
 /// identities of the client, and a multi has room for tens of thousands of such entries.
 const ACL_BYTES_MAX: usize = 16 << 20;
 
-/// What the operations of a multi have done so far.
+/// The accumulated effects of a multi's operations so far.
 #[derive(Default)]
 struct Progress {
     edits: Vec<Edit>,

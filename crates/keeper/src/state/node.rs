@@ -93,7 +93,7 @@ impl Node {
             ctime: self.ctime,
             mtime: self.mtime,
             version: self.version,
-            // The number of creations and deletions. All children ever created were deleted, except the present ones.
+            // The number of creations and deletions. All children ever created were deleted, except the current ones.
             cversion: self.cversion.wrapping_mul(2).wrapping_sub(num_children),
             aversion: self.aversion,
             // Containers appear as persistent znodes to clients.

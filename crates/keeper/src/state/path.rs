@@ -14,8 +14,8 @@ fn is_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && name.chars().all(is_allowed)
 }
 
-/// Returns whether a name can contain `c`. Characters outside the basic multilingual plane are refused, because ZooKeeper
-/// sees them as surrogates.
+/// Returns whether a name can contain `c`. Characters outside the basic multilingual plane are rejected, because ZooKeeper sees
+/// them as surrogates.
 const fn is_allowed(c: char) -> bool {
     !matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
@@ -30,8 +30,8 @@ pub(super) fn is_quota(path: &str) -> bool {
     path.starts_with("/zookeeper/quota/") && matches!(name(path), "zookeeper_limits" | "zookeeper_stats")
 }
 
-/// Splits a path at its last slash, into the path of the parent and the name. `None` for paths that ZooKeeper refuses before
-/// it looks for the parent.
+/// Splits a path at its last slash, into the path of the parent and the name. `None` for paths that ZooKeeper rejects before it
+/// looks up the parent.
 pub(super) fn split(path: &str) -> Option<(&str, &str)> {
     if path.contains('\0') {
         return None;

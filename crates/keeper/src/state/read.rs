@@ -75,7 +75,7 @@ impl State {
         let top = self.readable(ids, path)?;
         let count = match path {
             "/" => self.tree.len() - 1,
-            // ZooKeeper stores the root under two names. Asked for the empty one, it counts the other as a descendant.
+            // ZooKeeper stores the root under two names. For the empty name, it counts the other as a descendant.
             "" => self.tree.len(),
             _ => self.descendants(top),
         };

@@ -16,7 +16,7 @@ pub(super) const ROOT: Slot = Slot(0);
 pub(super) struct Tree {
     slab: Slab,
     acls: AclTable,
-    /// Paths of the ephemeral znodes by session. Sessions without ephemeral znodes are left out.
+    /// Paths of the ephemeral znodes by session. Sessions without ephemeral znodes are omitted.
     ephemerals: BTreeMap<i64, BTreeSet<Box<str>>>,
     /// Paths of the containers without children.
     empty_containers: BTreeSet<Box<str>>,
@@ -117,8 +117,8 @@ impl Tree {
         self.add(parent, path, Node::new(new.data, new.acl, new.owner, new.zxid, new.time_ms));
         let node = self.slab.get_mut(parent);
         let undo = Undo::Create { cversion: node.cversion, pzxid: node.pzxid };
-        // After an overflow the new count is less than the old one. ZooKeeper then takes the change for an old one, and
-        // updates neither the count nor the zxid.
+        // After an overflow the new count is less than the old one. ZooKeeper then treats the change as stale, and updates
+        // neither the count nor the zxid.
         if new.parent_cversion > node.cversion {
             node.cversion = new.parent_cversion;
             node.pzxid = new.zxid;

@@ -37,21 +37,21 @@ pub enum TxnBody {
         /// Paths of the ephemeral znodes, sorted.
         paths: Vec<String>,
     },
-    /// Changes nothing: the write was refused, but has used a zxid.
+    /// Changes nothing: the write was rejected, but has used a zxid.
     Error {
-        /// Error that the write was refused with.
+        /// The error with which the write was rejected.
         code: Code,
     },
     /// Edits to apply in this order: one for a plain write, any number for a multi. Version checks have no edit.
     Edits(Vec<Edit>),
 }
 
-/// Type of a znode, which decides how long it exists.
+/// Type of a znode, which determines how long it exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeKind {
     /// Exists until a client deletes it.
     Persistent,
-    /// Deleted when its owner [`Txn::session`] ends.
+    /// Deleted when its owner [`Txn::session`] is closed or expires.
     Ephemeral,
     /// Deleted by the server some time after its last child is deleted.
     Container,

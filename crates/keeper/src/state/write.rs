@@ -25,7 +25,7 @@ pub(super) enum CreateKind {
 }
 
 impl State {
-    /// Performs a write or refuses it. Both use a zxid, so there is always a transaction to log.
+    /// Performs a write or rejects it. Both use a zxid, so there is always a transaction to log.
     pub fn write(&mut self, caller: &Caller<'_>, op: Request) -> Written {
         let with_stat = matches!(op, Request::Create2(_) | Request::CreateContainer(_));
         let checked = match op {
@@ -64,8 +64,8 @@ impl State {
         Written { changes, ..self.spend(caller, TxnBody::Edits(vec![edit]), Ok(reply)) }
     }
 
-    /// Refuses a write with the error `code`. The refusal uses a zxid and has to be logged. Also serves for writes whose
-    /// body is malformed, with [`Code::MarshallingError`].
+    /// Rejects a write with the error `code`. The rejection uses a zxid and has to be logged. Also used for writes whose body is
+    /// malformed, with [`Code::MarshallingError`].
     pub fn refuse(&mut self, caller: &Caller<'_>, code: Code) -> Written {
         self.spend(caller, TxnBody::Error { code }, Err(code))
     }
@@ -138,7 +138,7 @@ impl State {
         let (parent_path, name) = split.ok_or(Code::BadArguments)?;
         let at = self.tree.find(parent_path).ok_or(Code::NoNode)?;
         check_acl(&self.tree.node(at).acl, Perms::DELETE, caller)?;
-        // `//a` splits into `/` and `a`, but is no valid name of a child of the root.
+        // `//a` splits into `/` and `a`, but does not name a child of the root.
         let child = self.tree.child(at, name).filter(|_| parent_path != "/").ok_or(Code::NoNode)?;
         let node = self.tree.node(child);
         next_version(node.version, version)?;
@@ -206,8 +206,7 @@ impl State {
     }
 }
 
-/// Refuses a create request with a time to live, like a ZooKeeper without extended types. This comes before all other
-/// checks.
+/// Rejects a create request with a time to live, like a ZooKeeper without extended types. This comes before all other checks.
 const fn refuse_ttl(mode: CreateMode, kind: CreateKind) -> Result<(), Code> {
     match kind {
         _ if mode.is_ttl() => Err(Code::Unimplemented),

@@ -8,7 +8,7 @@ use crate::wire::{Code, Id, Reply};
 pub struct Caller<'a> {
     /// The session. If it is not open, the write fails with [`Code::SessionExpired`].
     pub session: i64,
-    /// Identities of the connection in the order they were added: the address, then one for each accepted `auth` request.
+    /// Identities of the connection: its address, and one for each user that it has authenticated as.
     pub ids: &'a [Id],
     /// Xid of the request.
     pub cxid: i32,
@@ -16,7 +16,7 @@ pub struct Caller<'a> {
     pub time_ms: i64,
 }
 
-/// Result of a write. Every write uses a zxid, even if it is refused.
+/// Result of a write. Every write uses a zxid, even if it is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Transaction to log.

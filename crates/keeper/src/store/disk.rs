@@ -111,7 +111,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
-            // The store gives no file a name that is not UTF-8.
+            // The store's own file names are always UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -258,8 +258,8 @@ impl<'a> Window<'a> {
         Ok(())
     }
 
-    /// Returns the offset of the last byte in the file that is not zero. Looks only from `offset` on, and returns `None` if
-    /// all bytes there are zero.
+    /// Returns the offset of the last byte in the file that is not zero. Scans only from `offset`, and returns `None` if all
+    /// bytes there are zero.
     pub(super) fn last_nonzero(&mut self, offset: u64) -> io::Result<Option<u64>> {
         let (mut at, mut last) = (offset, None);
         while at < self.len {

@@ -53,7 +53,7 @@ pub enum OpenError {
         problem: String,
     },
 
-    /// A file has a format version that this program does not read.
+    /// A file has a format version that this release cannot read.
     #[error(
         "{} has format version {found}, but this release supports version {supported}: run the \
          release that wrote it",
@@ -64,19 +64,19 @@ pub enum OpenError {
         path: PathBuf,
         /// Format version of the file.
         found: u32,
-        /// Format version that this program reads.
+        /// Format version that this release reads.
         supported: u32,
     },
 }
 
 impl OpenError {
-    /// Returns a function that adds the failed operation and its path to an IO error, for `map_err`.
+    /// Returns a function that adds the failed operation and its path to an I/O error, for `map_err`.
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { action, path, source }
     }
 
-    /// Creates the error for a file with a format version that this program does not read.
+    /// Creates the error for a file with a format version that this release cannot read.
     pub(super) fn version(path: &Path, found: u32, supported: u32) -> Self {
         Self::Version { path: path.to_owned(), found, supported }
     }

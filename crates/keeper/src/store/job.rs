@@ -45,7 +45,7 @@ impl SnapshotJob {
     }
 }
 
-/// Writer that fails once the running snapshot was given up, see [`Store::give_up_snapshots`](super::Store::give_up_snapshots).
+/// Writer that fails once the running snapshot is canceled; see [`Store::give_up_snapshots`](super::Store::give_up_snapshots).
 struct UnlessGivenUp<'a> {
     out: &'a mut dyn Write,
     given_up: &'a AtomicBool,

@@ -1,4 +1,4 @@
-//! Lock that keeps a data directory to one server at a time.
+//! Lock that restricts a data directory to one server at a time.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Write};
@@ -7,8 +7,7 @@ use std::path::Path;
 
 use super::error::OpenError;
 
-/// The lock of a data directory, held while a server uses it. The kernel releases it when the process ends, also after a
-/// crash.
+/// The lock of a data directory, held while a server uses it. The kernel releases it when the process exits, even after a crash.
 #[derive(Debug)]
 pub(super) struct Lock {
     _file: File,
@@ -31,7 +30,7 @@ impl Lock {
             }
             Err(TryLockError::Error(source)) => return Err(OpenError::io("lock", &path)(source)),
         }
-        // The process id is only information for others: a full disk must not keep the server from starting.
+        // The process ID is only informational, and a full disk must not prevent the server from starting.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(Self { _file: file })
     }

@@ -1,6 +1,6 @@
 //! Durable storage: a log of transactions, snapshots of the state, and recovery from them.
 //!
-//! All calls block, so the store needs a thread of its own: [`append`](Store::append) the transactions of a group,
+//! All calls block, so the store needs a dedicated thread: [`append`](Store::append) the transactions of a group,
 //! [`sync`](Store::sync) once, then send the replies.
 //!
 //! # Files
@@ -31,15 +31,15 @@
 //!
 //! # Invariants
 //!
-//! - **A transaction is acknowledged only after the fdatasync that covers its record.** After a failed write or sync, the
-//!   store refuses all further calls, because a second fdatasync may report success for pages that the kernel has dropped.
-//!   (Failures while a new segment still has its temporary name affect no record and are tolerated. A write
-//!   that finds the volume full is repeated with space from the reserve.)
-//! - **Files appear complete.** Segments and snapshots are written under a temporary name, synced and renamed, and the
-//!   directory is synced, before anything relies on them.
-//! - **Order of a rotation**: sync the log; create the next segment; seal the old one; then append to the next one and write
-//!   the snapshot that it starts from. So a snapshot never holds a transaction that the log could lose, and every snapshot
-//!   has its segment. A segment that is sealed, or older than a snapshot, proves that a later one must exist.
+//! - **A transaction is acknowledged only after the fdatasync that covers its record.** After a failed write or sync, the store
+//!   rejects all further calls, because a second fdatasync may report success for pages that the kernel has dropped. (Failures
+//!   while a new segment still has its temporary name affect no record and are tolerated. A write that finds the volume full is
+//!   repeated with space from the reserve.)
+//! - **Files appear complete.** Segments and snapshots are written under a temporary name, synced and renamed, and the directory
+//!   is synced, before anything relies on them.
+//! - **Order of a rotation**: sync the log; create the next segment; seal the old one; then append to the next one and write the
+//!   snapshot that it starts from. So a snapshot never holds a transaction that the log could lose, and every snapshot has its
+//!   segment. A segment that is sealed, or older than a snapshot, proves that a later one must exist.
 //! - **Order of pruning**: delete old snapshots; sync the directory; delete the segments that only those needed. The newest
 //!   [`Options::snapshots_kept`] snapshots are kept, and all segments from the oldest of them on. If space is short, only the
 //!   newest one that this store has written or read is kept.
@@ -49,29 +49,29 @@
 //!
 //! # Recovery
 //!
-//! Recovery loads the newest intact snapshot and replays all later transactions. It skips a damaged snapshot if an older one
-//! and the log lead to the same state. The records must form a chain: each has the zxid of the one before it.
+//! Recovery loads the newest intact snapshot and replays all later transactions. It skips a damaged snapshot if an older one and
+//! the log lead to the same state. The records must form a chain: each has the zxid of the one before it.
 //!
 //! At the end of the chain there is no intact record. There are three possible reasons:
 //!
 //! 1. *Nothing was written there*: the rest of the file is zeros. They are written ahead of the records, because an fdatasync
-//!    writes no metadata if neither the length nor the blocks of the file have changed. On ext4, writing and syncing 4 KiB
-//!    took 97 µs this way (median of 500), 163 µs when the file grew, and 157 µs after `fallocate`, whose blocks have to be
-//!    marked as written.
-//! 2. *A write was torn*: the power failed or the process died before the fdatasync had ended. The transactions were not
+//!    writes no metadata if neither the length nor the blocks of the file have changed. On ext4, writing and syncing 4 KiB took
+//!    97 µs this way (median of 500), 163 µs when the file grew, and 157 µs after `fallocate`, whose blocks have to be marked as
+//!    written.
+//! 2. *A write was torn*: the power failed or the process died before the fdatasync had finished. The transactions were not
 //!    acknowledged, so they are removed and reported in [`Recovery::torn`]. Two conditions identify a torn write:
-//!    - No later record was written after further transactions had been synced (field at offset 24). A group is a single
-//!      write, of which the disk may have stored any sectors, so valid records can follow the gap. But the next group is
-//!      written only after the sync.
-//!    - The broken record has a hole: its last byte, or all of its bytes within one sector of 512 bytes, are still zero. A
-//!      disk writes a sector completely or not at all.
+//!    - No later record was written after further transactions had been synced (field at offset 24). A group is a single write,
+//!      of which the disk may have stored any sectors, so valid records can follow the gap. But the next group is written only
+//!      after the sync.
+//!    - The broken record has a hole: its last byte, or all of its bytes within one sector of 512 bytes, are still zero. A disk
+//!      writes a sector completely or not at all.
 //! 3. *The file is damaged*: any other case, including a gap in the chain, a missing segment, and a log that ends before a
-//!    snapshot. The server refuses to start and names file, offset and remedy. Otherwise it would silently lose acknowledged
-//!    transactions.
+//!    snapshot. The server fails to start and reports the file, the offset and a hint. Otherwise it would silently lose
+//!    acknowledged transactions.
 //!
-//! Two kinds of damage look like a torn write: whole sectors of the last group that read as zeros although they had been
-//! synced, and any damage to a last record whose data include a whole sector of zeros. After an orderly stop, the closing
-//! record reveals both.
+//! Two kinds of damage look like a torn write: whole sectors of the last group that read as zeros although they had been synced,
+//! and any damage to a last record whose data include a whole sector of zeros. After a graceful stop, the closing record reveals
+//! both.
 
 mod disk;
 mod error;
@@ -154,7 +154,7 @@ pub struct Torn {
 
 /// The open log of a data directory.
 ///
-/// Dropping it has the effect of a crash: nothing more is written. Use [`Store::close`] for an orderly end.
+/// Dropping it has the effect of a crash: nothing more is written. Use [`Store::close`] for a graceful shutdown.
 #[derive(Debug)]
 pub struct Store {
     disk: Arc<dyn Disk>,
@@ -170,7 +170,7 @@ pub struct Store {
     bytes_since_snapshot: u64,
     contents: Contents,
     reserve: Reserve,
-    /// Set to make a running snapshot end early, so that the server can end.
+    /// Set to cancel a running snapshot, so that the server can shut down.
     given_up: Arc<AtomicBool>,
     failed: bool,
     recovery: Recovery,
@@ -183,7 +183,7 @@ impl Store {
     /// # Errors
     ///
     /// When another server uses the directory, an operation of the file system fails, or the files are damaged. The [module
-    /// documentation](self) says how damage differs from the traces of a crash.
+    /// documentation](self) explains how damage differs from the traces of a crash.
     pub fn open(dir: &Path, options: Options) -> Result<(Self, State), OpenError> {
         let disk = RealDisk::new(dir).map_err(OpenError::io("create the data directory", dir))?;
         let lock = Lock::take(dir)?;
@@ -410,8 +410,8 @@ impl Store {
         tracing::warn!(%error, "failed to write a snapshot; keeping the log until the next snapshot");
     }
 
-    /// Continues the log in a new segment. If the new segment cannot be created, returns the reason, and the log continues
-    /// in the present segment.
+    /// Continues the log in a new segment. If the new segment cannot be created, returns the reason, and the log continues in the
+    /// current segment.
     fn rotate(&mut self) -> io::Result<Option<io::Error>> {
         let next = match Writer::prepare(&*self.disk, self.last) {
             Ok(next) => next,
@@ -457,19 +457,19 @@ impl Store {
         }
     }
 
-    /// Treats the running [`SnapshotJob`] as failed, when its thread ended without a result.
+    /// Treats the running [`SnapshotJob`] as failed, when its thread exited without a result.
     pub fn lost_snapshot(&mut self) {
         self.contents.is_snapshot_running = false;
         self.failed_snapshot(&"its thread ended without a result");
         self.manage_space_again();
     }
 
-    /// Makes the running [`SnapshotJob`] and all later jobs fail soon, so that the server can end.
+    /// Cancels the running [`SnapshotJob`] and all later jobs, so that the server can shut down.
     pub fn give_up_snapshots(&self) {
         self.given_up.store(true, Ordering::Relaxed);
     }
 
-    /// Syncs the log and ends it with a closing record, by which the next start can tell whether anything is missing.
+    /// Syncs the log and ends it with a closing record, from which the next start can detect whether anything is missing.
     ///
     /// # Errors
     ///
@@ -492,7 +492,7 @@ impl Store {
         }
     }
 
-    /// Runs a step on the log. If it fails, the store refuses all further steps.
+    /// Runs a step on the log. If it fails, the store rejects all further steps.
     fn run_or_fail<T>(&mut self, step: &str, run: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         self.usable()?;
         run(self).map_err(|error| {

@@ -20,7 +20,7 @@ pub(super) fn before(disk: &dyn Disk, oldest: i64) -> io::Result<()> {
         older.try_for_each(|name| disk.remove(name))
     };
     remove(snapshot::zxid_of)?;
-    // The deletion of old snapshots must be durable before their segments go: a snapshot without its segment is treated
+    // The deletion of old snapshots must be durable before their segments are deleted: a snapshot without its segment is treated
     // as damage.
     disk.sync_names()?;
     remove(segment::base_of)

@@ -1,4 +1,4 @@
-//! Log records: their format, and how to tell a torn record from a damaged one.
+//! Log records: their format, and how to distinguish a torn record from a damaged one.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use super::disk::Window;
 
 /// Length of a record's header, which precedes the payload.
 pub(super) const HEADER_BYTES: usize = 48;
-/// Alignment of records in bytes. The search for intact records looks only at offsets that are multiples of it.
+/// Alignment of records in bytes. The search for intact records examines only offsets that are multiples of it.
 pub(super) const ALIGNMENT: u64 = 8;
 /// Number of bytes that a disk writes completely or not at all.
 const SECTOR_BYTES: u64 = 512;
@@ -24,7 +24,7 @@ pub(super) enum Kind {
     Txn = 1,
     /// Last record of a segment. Shows that a further segment must exist. No payload.
     Sealed = 2,
-    /// Written by a server that stopped in order. The next server appends its records after this record. No payload.
+    /// Written by a server that stopped gracefully. The next server appends its records after this record. No payload.
     Closed = 3,
 }
 

@@ -1,4 +1,4 @@
-//! Recovery of the state from the files of a data directory, and the checks that refuse damaged ones.
+//! Recovery of the state from the files of a data directory, and the checks that reject damaged files.
 
 use std::path::Path;
 
@@ -82,7 +82,7 @@ fn newest_usable(
     segments: &[i64],
     report: &mut Recovery,
 ) -> Result<(State, Vec<i64>), OpenError> {
-    // A segment is created before the snapshot at the same zxid, and deleted after it. So each snapshot must have one.
+    // A segment is created before the snapshot at the same zxid, and deleted after it, so each snapshot must have one.
     for zxid in snapshots {
         if !segments.contains(zxid) {
             let problem = format!(
@@ -201,7 +201,7 @@ fn last_segment(
     let last = scanned.last;
     let mut writer = Writer::resume(file, &scanned);
     // A killed process may have left records that were never synced. They are part of the recovered state, so they must be
-    // durable before anyone reads it.
+    // durable before any client reads it.
     writer.sync().map_err(OpenError::io("sync", path))?;
     Ok((writer, last))
 }

@@ -9,10 +9,10 @@ use super::{prune, segment, snapshot};
 /// Name of the file in the data directory that holds space for later writes. It contains no data.
 pub const RESERVE: &str = "reserve";
 
-/// Block size of common file systems, in bytes. A smaller allocation succeeds no sooner.
+/// Block size of common file systems, in bytes. A smaller allocation needs the same space.
 const BLOCK_BYTES: u64 = 4096;
 
-/// What the store knows about its files.
+/// The store's bookkeeping for its files.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contents {
     /// Zxid of the newest snapshot that is known to be intact, or 0.
@@ -20,7 +20,7 @@ pub(super) struct Contents {
     pub(super) is_snapshot_running: bool,
     /// Bytes appended to the log since the store was opened.
     pub(super) appended_bytes: u64,
-    /// Estimated size of a snapshot of the present state.
+    /// Estimated size of a snapshot of the current state.
     pub(super) state_bytes: u64,
 }
 
@@ -66,7 +66,7 @@ impl Reserve {
         self.division.as_mut().map(|division| division.is_outdated = true).is_some()
     }
 
-    /// Resizes the reserve to the present claim. Deletes spare files if their space is needed.
+    /// Resizes the reserve to the current claim. Deletes spare files if their space is needed.
     pub(super) fn adjust(&mut self, disk: &dyn Disk, contents: Contents) -> io::Result<()> {
         let Some(volume) = disk.volume() else { return Ok(()) };
         if self.division.is_some_and(|it| it.is_current(volume, contents)) {
@@ -88,7 +88,7 @@ impl Reserve {
         let resized = self.resize(usage.claim(limit).saturating_sub(usage.files()), volume);
         usage.reserve = self.len();
         usage.volume = disk.volume().unwrap_or(volume);
-        // Another writer was faster, or a quota of the file system applies.
+        // Another writer took the space first, or a file system quota applies.
         if resized.is_err_and(|error| is_out_of_space(&error)) {
             limit = limit.min(usage.occupied());
         }
@@ -142,7 +142,7 @@ impl Reserve {
         Ok(usage)
     }
 
-    /// Sets the length of the file. If the volume has too little space, takes what there is and fails.
+    /// Sets the length of the file. If the volume has too little space, allocates what is available and fails.
     fn resize(&mut self, target: u64, volume: Volume) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         let mut len = file.len()?;

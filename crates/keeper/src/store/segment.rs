@@ -140,9 +140,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the segment with a record that says that a further segment follows, and frees unused space. The next segment
-    /// must exist already, because recovery refuses to start without it from now on. The record is durable after
-    /// [`Writer::sync`].
+    /// Ends the segment with a record indicating that a further segment follows, and frees unused space. The next segment must
+    /// exist already, because recovery fails without it from now on. The record is durable after [`Writer::sync`].
     pub(super) fn seal(&mut self, last: i64) -> io::Result<()> {
         let mut seal = Vec::new();
         record::push(&mut seal, Kind::Sealed, last, last, last, |_| {})?;
@@ -162,7 +161,7 @@ pub(super) struct Scanned {
     pub(super) end: u64,
     /// Length of the file.
     pub(super) len: u64,
-    /// Set if the segment ends with a record that says that a further segment follows.
+    /// Set if the segment ends with a record indicating that a further segment follows.
     pub(super) sealed: bool,
     /// Number of bytes that an incomplete write left after `end`.
     pub(super) torn_bytes: u64,

@@ -15,8 +15,8 @@ const HEADER_BYTES: u64 = 32;
 /// verified before it is parsed.
 const PIECE_BYTES: usize = 64 * 1024;
 const PIECE_HEADER_BYTES: usize = 8;
-/// Bytes of a snapshot written between two syncs. With small steps, a snapshot can be given up quickly, and the syncs of the
-/// log do not wait long for the disk.
+/// Bytes of a snapshot written between two syncs. With small steps, a snapshot can be canceled quickly, and the syncs of the log
+/// do not wait long for the disk.
 pub(super) const SYNC_EVERY_BYTES: u64 = 1024 * 1024;
 pub(super) const TEMPORARY: &str = "snapshot.tmp";
 
@@ -141,7 +141,7 @@ pub(super) fn read(file: &dyn DiskFile, path: &Path, zxid: i64) -> Result<State,
         Body { window, offset: HEADER_BYTES, piece: Vec::new(), taken: 0, ended: false, failure: None };
     let state = State::read_from(&mut body);
     let at_end = body.finish();
-    // An IO or checksum error is the cause of any decoding error, so it is reported first.
+    // An I/O or checksum error is the cause of any decoding error, so it is reported first.
     match body.failure {
         Some(Failure::Io(source)) => return Err(OpenError::io("read", path)(source)),
         Some(Failure::Checksum(offset)) => {

@@ -32,7 +32,7 @@ pub const fn disk_bytes_for(data_bytes: u64) -> u64 {
 pub struct Space {
     /// Size of the largest state whose snapshots fit, in bytes.
     pub data_bytes_max: u64,
-    /// True if the volume is nearly full, so that clients should take on no new work.
+    /// True if the volume is nearly full, so that clients should not accept new work.
     pub is_full: bool,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Usage {
     /// The snapshot that is being written.
     pub(super) writing: u64,
     pub(super) reserve: u64,
-    /// A snapshot of the present state.
+    /// A snapshot of the current state.
     pub(super) state: u64,
 }
 

@@ -44,7 +44,7 @@ numbered! {
         Create = 1,
         /// Deletes a znode.
         Delete = 2,
-        /// Asks whether a znode exists. The reply has its stat.
+        /// Checks whether a znode exists. The reply has its stat.
         Exists = 3,
         /// Reads a znode's data and stat.
         GetData = 4,
@@ -70,7 +70,7 @@ numbered! {
         Create2 = 15,
         /// Changes the members of the ensemble.
         Reconfig = 16,
-        /// Asks whether a path is watched.
+        /// Checks whether a path is watched.
         CheckWatches = 17,
         /// Removes watches from a path.
         RemoveWatches = 18,
@@ -124,7 +124,7 @@ numbered! {
         MarshallingError = -5,
         /// The server does not implement the request.
         Unimplemented = -6,
-        /// The request was not answered in time. Reported by client libraries, never sent.
+        /// The request timed out. Reported by client libraries, never sent.
         OperationTimeout = -7,
         /// An argument is invalid.
         BadArguments = -8,
@@ -132,9 +132,9 @@ numbered! {
         UnknownSession = -12,
         /// The ensemble after a reconfiguration would have no quorum.
         NewConfigNoQuorum = -13,
-        /// Another reconfiguration is under way.
+        /// Another reconfiguration is in progress.
         ReconfigInProgress = -14,
-        /// Unspecified error of a valid request. Lower codes say why such a request failed.
+        /// Unspecified error of a valid request. Lower codes specify why such a request failed.
         ApiError = -100,
         /// The znode or its parent does not exist.
         NoNode = -101,
@@ -154,7 +154,7 @@ numbered! {
         InvalidCallback = -113,
         /// The ACL is empty or has an invalid entry.
         InvalidAcl = -114,
-        /// The credentials were refused.
+        /// The credentials were rejected.
         AuthFailed = -115,
         /// The session has moved to another server.
         SessionMoved = -118,
@@ -172,7 +172,7 @@ numbered! {
         SessionClosedRequireSaslAuth = -124,
         /// The write would exceed a quota.
         QuotaExceeded = -125,
-        /// The server refuses the request because it is overloaded.
+        /// The server rejects the request because it is overloaded.
         ThrottledOp = -127,
     }
 }

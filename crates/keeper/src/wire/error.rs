@@ -1,6 +1,7 @@
 //! The error for malformed frames.
 
-/// Error from decoding a frame. The [module documentation](super) says how a server answers each kind of malformed frame.
+/// Error from decoding a frame. The [module documentation](super) describes how a server responds to each kind of malformed
+/// frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The frame ends within a field.
@@ -11,7 +12,7 @@ pub enum DecodeError {
         /// Number of bytes that are left.
         left: usize,
     },
-    /// A length is negative. Only -1 is allowed, which stands for null.
+    /// A length is negative. Only -1 is allowed, which means null.
     #[error("invalid length {0}")]
     NegativeLength(i32),
     /// A string that must not be null is null. Contains the name of the field.

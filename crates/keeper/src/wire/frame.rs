@@ -88,7 +88,7 @@ pub fn event_frame(event: &WatchedEvent) -> Bytes {
     })
 }
 
-/// Returns the frame of a server's answer to a connect request.
+/// Returns the frame of a server's response to a connect request.
 #[must_use]
 pub fn connect_response_frame(response: &ConnectResponse) -> Bytes {
     frame(37, |out| response.encode(out))

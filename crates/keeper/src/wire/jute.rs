@@ -72,8 +72,8 @@ impl Reader {
         Ok(self.string()?.unwrap_or_default())
     }
 
-    /// Reads a vector; `None` for null. Each element takes at least `element_bytes_min` bytes, so a length that the frame
-    /// cannot hold is refused early. Like ZooKeeper, treats negative lengths other than that of null as 0.
+    /// Reads a vector; `None` for null. Each element takes at least `element_bytes_min` bytes, so a length that the frame cannot
+    /// hold is rejected early. Like ZooKeeper, treats negative lengths other than that of null as 0.
     pub(super) fn vector<T>(
         &mut self,
         element_bytes_min: usize,
@@ -84,7 +84,7 @@ impl Reader {
             return Ok(None);
         }
         let length = usize::try_from(length).unwrap_or(0);
-        // Also refuses a length that the frame cannot hold, before memory is reserved for it.
+        // Also rejects a length that the frame cannot hold, before memory is reserved for it.
         self.want(length.saturating_mul(element_bytes_min))?;
         let mut elements = Vec::with_capacity(length);
         for _ in 0..length {
@@ -271,7 +271,7 @@ mod tests {
         assert_eq!(reader(b"\xFF\xFF\xFF\xFE").string(), Err(DecodeError::NegativeLength(-2)));
         assert_eq!(reader(b"\xFF\xFF\xFF\xFE").vector(4, Reader::i32), Ok(Some(vec![])));
         assert_eq!(reader(b"\xFF\xFF\xFF\xFF").vector(4, Reader::i32), Ok(None));
-        // A length of two billion elements is refused before anything is reserved for them.
+        // A length of two billion elements is rejected before anything is reserved for them.
         let huge = reader(b"\x7F\xFF\xFF\xFF\0\0\0\0").vector(4, Reader::i32);
         assert_eq!(huge, Err(DecodeError::TooShort { wanted: 0x7FFF_FFFF * 4, left: 4 }));
     }

@@ -14,11 +14,10 @@
 //!
 //! # Malformed and unusual frames
 //!
-//! The protocol's description does not cover these cases. The table shows the answers of ZooKeeper 3.8.0, and where this
-//! server differs. *Malformed* means that [`Request::decode`] fails, which includes a null path, and a multi that contains
-//! reads.
+//! The protocol's description does not cover these cases. The table shows the responses of ZooKeeper 3.8.0, and where this server
+//! differs. *Malformed* means that [`Request::decode`] fails, which includes a null path, and a multi that contains reads.
 //!
-//! | frame | answer |
+//! | frame | response |
 //! |---|---|
 //! | length below 0 or above `jute.maxbuffer` | connection closed |
 //! | first frame shorter than a [`ConnectRequest`] | connection closed |
@@ -30,12 +29,12 @@
 //! | multi with a null path | [`Code::MarshallingError`] and an empty list of results; uses a zxid without logging it, and replies with the previous one. This server treats it like any malformed write |
 //! | malformed read | [`Code::MarshallingError`]; uses no zxid |
 //! | multi-read that contains writes | [`Code::MarshallingError`] and an empty list of results; this server sends no list |
-//! | successful `Check` outside of a multi | no answer; this server sends an empty reply |
+//! | successful `Check` outside of a multi | no response; this server sends an empty reply |
 //! | `DeleteContainer`, which ZooKeeper reserves for itself | [`Code::BadArguments`]; uses a zxid |
 //! | bytes after the body | ignored |
 //!
-//! This crate is stricter than ZooKeeper in two cases. It refuses null paths in `Sync` and `AddWatch`. And it refuses a multi
-//! with a create whose flags, but not whose header, ask for a time to live, even if an earlier operation fails, in which case
+//! This crate is stricter than ZooKeeper in two cases. It rejects null paths in `Sync` and `AddWatch`. It also rejects a multi
+//! with a create whose flags, but not whose header, specify a time to live, even if an earlier operation fails, in which case
 //! ZooKeeper would not reach the create.
 //!
 //! Null data and empty data differ, and are read back as they were written.

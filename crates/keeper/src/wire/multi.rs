@@ -59,7 +59,7 @@ impl MultiOp {
             OpCode::Create | OpCode::Create2 | OpCode::CreateContainer => {
                 let create = Create::read(reader)?;
                 if create.mode().is_some_and(CreateMode::is_ttl) {
-                    // ZooKeeper decides by the flags that a time to live follows, and fails because there is none.
+                    // ZooKeeper infers from the flags that a time to live follows, and fails because there is none.
                     return Err(DecodeError::Misplaced(OpCode::CreateTtl));
                 }
                 Self::of_create(create)

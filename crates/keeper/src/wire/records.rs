@@ -78,14 +78,14 @@ pub struct Id {
 
 /// Entry of an access control list.
 ///
-/// A null scheme is decoded as an empty scheme, because ZooKeeper refuses both with [`InvalidAcl`](super::Code::InvalidAcl).
+/// A null scheme is decoded as an empty scheme, because ZooKeeper rejects both with [`InvalidAcl`](super::Code::InvalidAcl).
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Acl {
     /// Permissions that the entry grants.
     pub perms: Perms,
     /// Authentication scheme of the identity that has these permissions, for example `digest`.
     pub scheme: String,
-    /// Identity that has these permissions, for example `user:hash`. `None` means null, which ZooKeeper refuses with another
+    /// Identity that has these permissions, for example `user:hash`. `None` means null, which ZooKeeper rejects with a different
     /// error than an empty identity, and only once it checks this entry.
     pub id: Option<String>,
 }
@@ -130,16 +130,16 @@ pub struct ConnectRequest {
     pub read_only: Option<bool>,
 }
 
-/// First frame from a server: the answer to a [`ConnectRequest`].
+/// First frame from a server: the response to a [`ConnectRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectResponse {
     /// Version of the protocol, always 0.
     pub protocol_version: i32,
-    /// Negotiated session timeout in milliseconds; 0 if the session was refused.
+    /// Negotiated session timeout in milliseconds; 0 if the session was rejected.
     pub timeout_ms: i32,
-    /// Id of the session; 0 if the session was refused.
+    /// Id of the session; 0 if the session was rejected.
     pub session_id: i64,
-    /// Password for resuming the session; zeros if the session was refused.
+    /// Password for resuming the session; zeros if the session was rejected.
     pub password: [u8; 16],
     /// Set if the server is read-only. Sent only to clients that sent their own `read_only`.
     pub read_only: Option<bool>,
@@ -210,12 +210,12 @@ impl WatchedEvent {
 }
 
 numbered! {
-    /// Type of a znode to create, from the flags of the request. Servers answer unknown flags with
+    /// Type of a znode to create, from the flags of the request. Servers reject unknown flags with
     /// [`BadArguments`](super::Code::BadArguments).
     CreateMode, "create flags" {
         /// Persistent: exists until it is deleted.
         Persistent = 0,
-        /// Ephemeral: deleted when its session ends.
+        /// Ephemeral: deleted when its session is closed or expires.
         Ephemeral = 1,
         /// Persistent, with a counter appended to the name.
         PersistentSequential = 2,

@@ -13,14 +13,14 @@ pub struct Create {
     pub path: String,
     /// Data of the new znode. `None` means null, which is not the same as empty data.
     pub data: Option<Bytes>,
-    /// ACL of the new znode. Null is decoded as an empty ACL, because ZooKeeper refuses both with the same error.
+    /// ACL of the new znode. Null is decoded as an empty ACL, because ZooKeeper rejects both with the same error.
     pub acl: Vec<Acl>,
     /// Number of a [`CreateMode`]; unknown numbers are possible.
     pub flags: i32,
 }
 
 impl Create {
-    /// Returns the mode that the flags stand for; `None` if they are unknown.
+    /// Returns the mode that the flags encode; `None` if they are unknown.
     #[must_use]
     pub fn mode(&self) -> Option<CreateMode> {
         CreateMode::from_flags(self.flags)
@@ -50,7 +50,7 @@ pub enum Request {
         /// Expected version of the data; -1 accepts any.
         version: i32,
     },
-    /// Asks whether a znode exists ([`OpCode::Exists`]).
+    /// Checks whether a znode exists ([`OpCode::Exists`]).
     Exists {
         /// Path of the znode.
         path: String,
@@ -121,14 +121,14 @@ pub enum Request {
     MultiRead(Vec<MultiReadOp>),
     /// Sets one-time watches again after a reconnect ([`OpCode::SetWatches`]).
     SetWatches {
-        /// Last zxid that the client has seen. If a watched znode has changed since then, its event is sent at once.
+        /// Last zxid that the client has seen. If a watched znode has changed since then, its event is sent immediately.
         relative_zxid: i64,
         /// One-time watches to set again.
         watches: Watches,
     },
     /// Sets one-time and persistent watches again after a reconnect ([`OpCode::SetWatches2`]).
     SetWatches2 {
-        /// Last zxid that the client has seen. If a watched znode has changed since then, its event is sent at once.
+        /// Last zxid that the client has seen. If a watched znode has changed since then, its event is sent immediately.
         relative_zxid: i64,
         /// One-time watches to set again.
         watches: Watches,
@@ -144,7 +144,7 @@ pub enum Request {
         /// Number of an [`AddWatchMode`](super::AddWatchMode); unknown numbers are possible.
         mode: i32,
     },
-    /// Asks whether a path is watched ([`OpCode::CheckWatches`]).
+    /// Checks whether a path is watched ([`OpCode::CheckWatches`]).
     CheckWatches {
         /// Path of the znode.
         path: String,
@@ -164,7 +164,7 @@ pub enum Request {
         kind: i32,
         /// The authentication scheme. Null is decoded as an empty string, which is not the name of any scheme.
         scheme: String,
-        /// The credentials, in the scheme's format. Null is refused by schemes that need them.
+        /// The credentials, in the scheme's format. Null is rejected by schemes that need them.
         auth: Option<Bytes>,
     },
     /// Sends one step of a SASL exchange ([`OpCode::Sasl`]).
@@ -212,16 +212,16 @@ pub struct Watches {
 
 /// Operation of a [`Request::Multi`].
 ///
-/// There is no `Create2`, because ZooKeeper decides by the flags of a create, not by its op code, what to make. With the
-/// flags of a container it makes a container. With ordinary flags it makes an ordinary znode, and the result has no stat
-/// even if the op code is [`OpCode::Create2`].
+/// There is no `Create2`, because ZooKeeper determines the znode's type from the flags of a create, not from its op code.
+/// Container flags create a container. Ordinary flags create an ordinary znode, and the result has no stat even if the op code is
+/// [`OpCode::Create2`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MultiOp {
     /// Creates an ordinary znode. The flags may be unknown, but are not those of a container or of a time to live.
     Create(Create),
     /// Creates a container, because the flags are those of a container.
     CreateContainer(Create),
-    /// Creates a znode with a time to live, which both the op code and the flags ask for.
+    /// Creates a znode with a time to live, which both the op code and the flags specify.
     CreateTtl {
         /// Path, data, ACL and flags.
         create: Create,

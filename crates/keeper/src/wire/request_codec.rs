@@ -6,13 +6,12 @@ use super::jute::{Reader, Strings, Writer};
 use super::{Acl, Create, DecodeError, MultiOp, MultiReadOp, OpCode, Request, Watches};
 
 impl Request {
-    /// Decodes the body of a request. The decoded data shares the memory of `body`. Like ZooKeeper, ignores bytes after the
-    /// end.
+    /// Decodes the body of a request. The decoded data shares the memory of `body`. Like ZooKeeper, ignores bytes after the end.
     ///
     /// # Errors
     ///
-    /// When the body ends early, a length is negative, a path is null, a multi mixes reads and writes, or clients never
-    /// send the operation. The [module documentation](super) says how a server answers.
+    /// When the body ends early, a length is negative, a path is null, a multi mixes reads and writes, or clients never send the
+    /// operation. The [module documentation](super) describes how a server responds.
     pub fn decode(op: OpCode, body: &Bytes) -> Result<Self, DecodeError> {
         let reader = &mut Reader::new(body);
         Ok(match op {

@@ -1,4 +1,4 @@
-//! A raw client: frames over TCP, each wait with a deadline.
+//! A raw client that exchanges frames over TCP, with a deadline on every wait.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -14,16 +14,16 @@ use keeper::wire::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A busy machine takes its time; nothing that works takes this long.
+/// Timeout for expected events, long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Waits for what must come.
+/// Awaits `future`, and panics if it times out.
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let within = tokio::time::timeout(PATIENCE, future).await;
     within.unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {what}"))
 }
 
-/// Asks again and again.
+/// Polls until the condition is true.
 pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     soon(what, async {
         while !holds().await {
@@ -43,14 +43,14 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A new session.
+    /// Opens a new session.
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         Self::try_connect(address, &ConnectRequest { timeout_ms: 10_000, ..Default::default() })
             .await
             .expect("the server takes a new session")
     }
 
-    /// Goes on with the session of `of`; `None` if the server refuses.
+    /// Resumes the session of `of`; `None` if the server rejects it.
     pub(crate) async fn resume(address: SocketAddr, of: &ConnectResponse) -> Option<Self> {
         let request = ConnectRequest {
             timeout_ms: of.timeout_ms,
@@ -71,12 +71,12 @@ impl Client {
         (client.session.session_id != 0).then_some(client)
     }
 
-    /// Writes raw bytes. That the server may have closed shows in what is received.
+    /// Writes raw bytes. Errors are ignored, because the next read detects a closed connection.
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
         let _ = soon("the server takes what is written", self.stream.write_all(bytes)).await;
     }
 
-    /// Sends a request; its xid.
+    /// Sends a request and returns its xid.
     pub(crate) async fn send(&mut self, request: &Request) -> i32 {
         self.xid += 1;
         let frame = request_frame(self.xid, request);
@@ -84,7 +84,7 @@ impl Client {
         self.xid
     }
 
-    /// Sends many requests with one write; the xid of the last.
+    /// Sends several requests with one write, and returns the xid of the last.
     pub(crate) async fn send_all(&mut self, requests: &[Request]) -> i32 {
         let mut frames = BytesMut::new();
         for request in requests {
@@ -95,7 +95,7 @@ impl Client {
         self.xid
     }
 
-    /// The next frame; `None` if the server has closed the connection.
+    /// Returns the next frame; `None` if the server has closed the connection.
     pub(crate) async fn frame(&mut self) -> Option<Bytes> {
         soon("a frame or the end", async {
             loop {
@@ -110,13 +110,13 @@ impl Client {
         .await
     }
 
-    /// The next reply or event; `None` if the server has closed the connection.
+    /// Returns the next reply or event; `None` if the server has closed the connection.
     pub(crate) async fn receive(&mut self) -> Option<(ReplyHeader, Bytes)> {
         let frame = self.frame().await?;
         Some(ReplyHeader::split(&frame).expect("a reply header"))
     }
 
-    /// Whether something comes within `within`: for things that must not come.
+    /// Returns whether data arrives or the connection closes within `within`. Used to assert that nothing is sent.
     pub(crate) async fn hears_within(&mut self, within: Duration) -> bool {
         if !self.received.is_empty() {
             return true;
@@ -136,17 +136,17 @@ impl Client {
     }
 }
 
-/// A persistent node that everybody may do everything with.
+/// Returns a request that creates a persistent node with an open ACL.
 pub(crate) fn create(path: &str, data: &[u8]) -> Request {
     with_flags(path, data, 0)
 }
 
-/// A node that goes with its session.
+/// Returns a request that creates an ephemeral node.
 pub(crate) fn ephemeral(path: &str) -> Request {
     with_flags(path, b"", 1)
 }
 
-/// A persistent node whose name is numbered.
+/// Returns a request that creates a persistent sequential node.
 pub(crate) fn sequential(path: &str) -> Request {
     with_flags(path, b"", 2)
 }
@@ -164,7 +164,7 @@ pub(crate) fn exists(path: &str) -> Request {
     Request::Exists { path: path.to_owned(), watch: false }
 }
 
-/// The data of a node, if it is there.
+/// Returns the data of a node, if it exists.
 pub(crate) async fn data(client: &mut Client, path: &str) -> Option<Bytes> {
     match client.call(&get(path)).await {
         Ok(Reply::Data { data, .. }) => data,
@@ -173,7 +173,7 @@ pub(crate) async fn data(client: &mut Client, path: &str) -> Option<Bytes> {
     }
 }
 
-/// What the server says to bytes that open a connection, until it closes.
+/// Sends `word` on a new connection, and returns everything that the server sends until it closes the connection.
 pub(crate) async fn ask(address: SocketAddr, word: &[u8]) -> String {
     let mut stream = soon("connect", TcpStream::connect(address)).await.expect("the server listens");
     let _ = stream.write_all(word).await;

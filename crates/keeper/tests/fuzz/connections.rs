@@ -1,4 +1,4 @@
-//! Drives a core through an input, and holds what it says against what it may say.
+//! Drives a core with a fuzz input, and validates its output.
 
 mod peer;
 mod simulation;
@@ -10,10 +10,10 @@ use crate::entropy::Entropy;
 use crate::hunt::Traces;
 use crate::requests;
 
-/// Connections at a time.
+/// The number of concurrent connections.
 const SLOTS: usize = 4;
 
-/// Goes through the input twice: the same input gives the same output.
+/// Runs the input twice, and checks that the output is deterministic.
 pub(crate) fn check(input: &[u8], traces: &mut Traces) {
     let said = run(input, traces);
     assert!(said == run(input, &mut Traces::default()), "the same calls gave another output");
@@ -28,8 +28,8 @@ fn run(input: &[u8], traces: &mut Traces) -> Vec<u8> {
     simulation.end()
 }
 
-/// A byte chooses the connection and what happens on it. A connection that is needed is made first, so that most of an
-/// input is about requests.
+/// Runs one step, in which a byte selects the connection and the action. A request opens its connection if necessary, so that
+/// most of an input is spent on requests.
 fn step(simulation: &mut Simulation<'_>, entropy: &mut Entropy<'_>) {
     let choice = usize::from(entropy.byte());
     let slot = choice % SLOTS;
@@ -41,7 +41,7 @@ fn step(simulation: &mut Simulation<'_>, entropy: &mut Entropy<'_>) {
             let session = entropy.below(8);
             simulation.resume(slot, session, entropy.byte() < 200);
         }
-        // A frame of any bytes, be it the first of its connection.
+        // An arbitrary frame, which may be the first of its connection.
         4 => {
             let length = usize::from(entropy.byte());
             simulation.raw(slot, Bytes::copy_from_slice(entropy.bytes(length)));

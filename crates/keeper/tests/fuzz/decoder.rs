@@ -1,4 +1,4 @@
-//! Decodes an input as everything that it could be.
+//! Decodes an input as every type of message.
 
 use bytes::{Bytes, BytesMut};
 use keeper::wire::{
@@ -10,7 +10,7 @@ use crate::entropy::Entropy;
 use crate::hunt::Traces;
 use crate::requests;
 
-/// The first byte says as what: beyond the op codes, as a request that is well-formed or nearly so.
+/// Checks one input. The first byte selects the op code, and larger values generate a valid or nearly valid request.
 pub(crate) fn check(input: &[u8], traces: &mut Traces) {
     let mut entropy = Entropy::new(input);
     let kind = usize::from(entropy.byte());
@@ -33,8 +33,7 @@ pub(crate) fn check(input: &[u8], traces: &mut Traces) {
     assert_eq!(ReplyHeader::split(&body).is_ok(), body.len() >= 16);
 }
 
-/// What was understood is written so that it is understood the same, and no longer than it was but for
-/// what stands for bytes that were no UTF-8.
+/// Checks that a decoded request round-trips, and that its encoding grows only by the replacement of invalid UTF-8.
 fn request(op: OpCode, body: &Bytes, traces: &mut Traces) {
     let decoded = Request::decode(op, body);
     traces.leave((op, body.len().min(40), outcome(&decoded)));
@@ -46,8 +45,8 @@ fn request(op: OpCode, body: &Bytes, traces: &mut Traces) {
     assert_eq!(Request::decode(op, &written.freeze()), Ok(request));
 }
 
-/// As for requests. A character that Java writes as two is read as two that are unreadable, so it is the second
-/// reading that lasts.
+/// Checks that a decoded reply round-trips. A surrogate pair decodes as two replacement characters, so the value is stable only
+/// from the second decoding.
 fn reply(op: OpCode, body: &Bytes, traces: &mut Traces) {
     let header = ReplyHeader { xid: 1, zxid: 2, err: 0 };
     let again = |reply: &Reply| {
@@ -62,7 +61,7 @@ fn reply(op: OpCode, body: &Bytes, traces: &mut Traces) {
     assert_eq!(again(&reply), reply);
 }
 
-/// How well it went, without the numbers.
+/// Returns the kind of result, without its details.
 fn outcome<T>(decoded: &Result<T, DecodeError>) -> u8 {
     match decoded {
         Ok(_) => 0,
@@ -95,7 +94,7 @@ fn connecting(body: &Bytes) {
     }
 }
 
-/// However the bytes arrive, the frames are the same, and nothing is reserved for a frame that may not be.
+/// Checks that framing does not depend on how the bytes are split, and that no frame exceeds the limit.
 fn frames(stream: &Bytes) {
     const BYTES_MAX: usize = 64;
     let take = |step: usize| {

@@ -1,6 +1,6 @@
-//! Choices out of an input, so that nearly every input means something.
+//! Derives choices from a fuzz input, so that nearly every input is meaningful.
 
-/// What is left of an input. At its end, every choice is the first one.
+/// The unread part of an input. Once it is exhausted, every choice selects the first option.
 pub(crate) struct Entropy<'a>(&'a [u8]);
 
 impl<'a> Entropy<'a> {
@@ -30,7 +30,7 @@ impl<'a> Entropy<'a> {
         from[self.below(from.len())].clone()
     }
 
-    /// One of a few numbers that matter, seldom any other.
+    /// Returns a boundary value, or occasionally an arbitrary number.
     pub(crate) fn number(&mut self) -> i32 {
         match self.byte() {
             small @ 0..=199 => i32::from(small % 6) - 1,
@@ -40,7 +40,7 @@ impl<'a> Entropy<'a> {
         }
     }
 
-    /// As many bytes as there still are, `length` at most.
+    /// Returns up to `length` of the remaining bytes.
     pub(crate) fn bytes(&mut self, length: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(length.min(self.0.len()));
         self.0 = rest;
@@ -51,7 +51,7 @@ impl<'a> Entropy<'a> {
         std::mem::take(&mut self.0)
     }
 
-    /// Up to `max` of what `one` makes.
+    /// Generates up to `max` values with `one`.
     pub(crate) fn several<T>(&mut self, max: usize, mut one: impl FnMut(&mut Self) -> T) -> Vec<T> {
         (0..self.below(max + 1)).map(|_| one(self)).collect()
     }

@@ -1,4 +1,4 @@
-//! The search for an input that fails.
+//! The fuzzing loop, which searches for a failing input.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::{StdRng, SysRng};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
-/// What an input did, as numbers that say nothing but whether they were there before.
+/// Opaque hashes of the behaviors that inputs have triggered, used as a measure of coverage.
 #[derive(Debug, Default)]
 pub(crate) struct Traces(HashSet<u64>);
 
@@ -23,10 +23,10 @@ impl Traces {
 
 type Check = fn(&[u8], &mut Traces);
 
-/// Inputs that are kept while looking; beyond, a new one takes the place of another.
+/// Upper bound on the inputs kept for mutation. Beyond it, a new input replaces a random one.
 const POOL_MAX: usize = 4096;
 
-/// Tries the corpus of a target, and then looks further.
+/// Runs the corpus of a target, and then generates new inputs.
 pub(crate) fn hunt(target: &str, bytes_max: usize, check: Check) {
     let variable = |name: &str| std::env::var(name).ok();
     let seconds =
@@ -67,7 +67,7 @@ pub(crate) fn hunt(target: &str, bytes_max: usize, check: Check) {
     );
 }
 
-/// In the order of their names.
+/// Reads the corpus, sorted by file name.
 fn corpus_of(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let files = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("a file").path());
     let mut files: Vec<_> = files.map(|path| (path.clone(), std::fs::read(path).expect("a file"))).collect();
@@ -81,7 +81,7 @@ fn name_of(input: &[u8]) -> String {
     format!("{:016x}", hasher.finish())
 }
 
-/// Tries an input, and says whether it did something new.
+/// Runs an input, and returns whether it triggered a new behavior.
 fn try_one(target: &str, input: &[u8], check: Check, seen: &mut Traces) -> bool {
     let mut traces = Traces::default();
     if catch_unwind(AssertUnwindSafe(|| check(input, &mut traces))).is_err() {
@@ -97,11 +97,11 @@ fn try_one(target: &str, input: &[u8], check: Check, seen: &mut Traces) -> bool 
     seen.0.len() > before
 }
 
-/// The least input found in a few seconds that fails as well.
+/// Shrinks a failing input for up to ten seconds.
 fn smaller(mut input: Vec<u8>, check: Check) -> Vec<u8> {
     let end = Instant::now() + Duration::from_secs(10);
-    // What the many failures on the way say would bury what the last one does. The other target may run in another
-    // thread, whose own failure would then be told less well, but not missed.
+    // Suppress the panic messages of intermediate failures, which would hide the final one. A failure of the other target in
+    // another thread loses its message, but is still detected.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let fails =
@@ -129,7 +129,7 @@ fn smaller(mut input: Vec<u8>, check: Check) -> Vec<u8> {
     input
 }
 
-/// An input to try: chance, or one of the pool after some changes.
+/// Generates the next input, either at random or by mutating one from the pool.
 fn next(pool: &[Vec<u8>], bytes_max: usize, random: &mut StdRng) -> Vec<u8> {
     let of_pool = |random: &mut StdRng| &pool[random.random_range(..pool.len())];
     let mut input = Vec::new();
@@ -143,10 +143,10 @@ fn next(pool: &[Vec<u8>], bytes_max: usize, random: &mut StdRng) -> Vec<u8> {
         let at = random.random_range(..=input.len());
         let length = random.random_range(..=(input.len() - at).min(16));
         match random.random_range(0..6) {
-            // Another byte, or another bit.
+            // Replace a byte or flip a bit.
             0 => input.iter_mut().skip(at).take(1).for_each(|byte| *byte = random.random()),
             1 => input.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << random.random_range(0..8)),
-            // Without a piece, or with a piece twice, or with one of another input.
+            // Remove a piece, duplicate it, or insert one from another input.
             2 => drop(input.drain(at..at + length)),
             3 => {
                 let piece = input[at..at + length].to_vec();
@@ -158,7 +158,7 @@ fn next(pool: &[Vec<u8>], bytes_max: usize, random: &mut StdRng) -> Vec<u8> {
                 let piece = other[from..].iter().take(random.random_range(0..64)).copied();
                 input.splice(at..at, piece);
             }
-            // With a few more by chance.
+            // Insert a few random bytes.
             _ => {
                 let mut piece = [0; 8];
                 random.fill_bytes(&mut piece);

@@ -1,12 +1,11 @@
-//! Whatever bytes come in, nothing panics and nothing is said that may not be said.
+//! Fuzz tests: no input causes a panic or an invalid response.
 //!
-//! A run first tries the inputs in `corpus/`, then for two seconds a target what comes of changing them and of pure chance. An
-//! input that does something new is changed further: a target tells what each input did, which stands in for the
-//! coverage that a fuzzer of the compiler's would measure, and needs nothing but `cargo test`.
+//! Each target first runs the inputs in `corpus/`, and then mutated and random inputs for two seconds. An input that triggers a
+//! new behavior is mutated further. Targets report these behaviors themselves in place of compiler-instrumented coverage, so only
+//! `cargo test` is needed.
 //!
-//! `KEEPER_FUZZ_SECONDS=600` looks for longer. `KEEPER_FUZZ_KEEP=1` adds what did something new to the corpus. An input
-//! that fails is made smaller and left as a file, whose path is printed: move it into the corpus, and it is
-//! tried first from then on.
+//! `KEEPER_FUZZ_SECONDS=600` extends the search. `KEEPER_FUZZ_KEEP=1` adds inputs with new behavior to the corpus. A failing
+//! input is shrunk and saved to a file whose path is printed; move it into the corpus to run it first in later runs.
 
 mod connections;
 mod decoder;
@@ -14,13 +13,13 @@ mod entropy;
 mod hunt;
 mod requests;
 
-/// The codec, both directions.
+/// Fuzzes the codec in both directions.
 #[test]
 fn decoder() {
     hunt::hunt("decoder", 512, decoder::check);
 }
 
-/// A core with several connections, from their first byte to the last expiry.
+/// Fuzzes a core with several connections, from their first byte to the last expiry.
 #[test]
 fn connections() {
     hunt::hunt("connections", 1024, connections::check);

@@ -1,4 +1,4 @@
-//! Requests of every kind, about few enough paths that they meet.
+//! Generates requests of every kind, on few enough paths that they interact.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keeper::wire::{Acl, Create, MultiOp, MultiReadOp, OpCode, Perms, Request, Watches};
@@ -88,7 +88,7 @@ fn multi_read_op(entropy: &mut Entropy<'_>) -> MultiReadOp {
     if entropy.bool() { MultiReadOp::GetData { path } } else { MultiReadOp::GetChildren { path } }
 }
 
-/// Writes come first, and so are what an input that has ended asks for.
+/// Generates a request. Writes come first, so an exhausted input produces a write.
 pub(crate) fn request(entropy: &mut Entropy<'_>) -> Request {
     match entropy.below(36) {
         0..=3 => Request::Create(create(entropy)),
@@ -140,7 +140,7 @@ pub(crate) fn request(entropy: &mut Entropy<'_>) -> Request {
     }
 }
 
-/// The body of a request, most often as it should be, and the op code before it.
+/// Returns the op code and body of a request, corrupted if `spoil` is set.
 pub(crate) fn body(entropy: &mut Entropy<'_>, spoil: bool) -> (i32, Bytes) {
     let request = request(entropy);
     let mut op = request.op().number();

@@ -1,4 +1,4 @@
-//! When containers go.
+//! Scheduling of container deletion.
 
 use super::*;
 
@@ -6,7 +6,8 @@ fn container(path: &str) -> Request {
     Request::CreateContainer(Create { path: path.to_owned(), data: None, acl: Acl::open(), flags: 4 })
 }
 
-/// Advances to the next deadline, `times` times; the milliseconds since `server` began at which a transaction was made.
+/// Advances to the next deadline `times` times. Returns the times of the resulting transactions, in milliseconds since `server`
+/// started.
 fn made(server: &mut Server, times: usize) -> Vec<u64> {
     let began = Instant::from_nanos(7_000_000_123);
     let mut made = Vec::new();
@@ -22,7 +23,7 @@ fn made(server: &mut Server, times: usize) -> Vec<u64> {
     made
 }
 
-/// A server with a client whose session does not end while the test runs.
+/// Returns a server with a client whose session does not expire during the test.
 fn patient(settings: Settings) -> (Server, Client) {
     let forever = Some(Duration::from_secs(1_000_000));
     let mut server =
@@ -44,7 +45,7 @@ fn empty_containers_are_deleted_in_rounds_one_by_one() {
     }
     server.ask(client, &exists("/b", true)).unwrap();
     server.ask(client, &children("/", true)).unwrap();
-    // What has just lost its last child stays until the next round.
+    // A container that has just lost its last child remains until the next round.
     server.advance(0);
     assert!(server.core.state().stat("/a").is_some());
     let made = made(&mut server, 4);

@@ -62,7 +62,7 @@ fn refused_handshakes_are_closed_or_answered() {
         last_zxid_seen,
         ..asking(9_000)
     };
-    // A session that cannot be resumed is answered with zeros; a client that is ahead is not answered.
+    // A session that cannot be resumed gets an all-zero response; a client with a newer zxid gets none.
     let zeros = Some(ConnectResponse::default());
     let rows = [
         (resuming(known.session, &password, 1), Some(known.session), false),
@@ -104,7 +104,7 @@ fn a_session_moves_to_the_connection_that_resumes_it() {
     server.tell(old, &[create("/late")]);
     assert_eq!(server.take(old.conn).len(), 0);
     assert_eq!(server.ask(new, &exists("/late", false)), Err(Code::NoNode));
-    // The shell says that the old one is gone only now: the session stays with the new one.
+    // The server reports the old connection as closed only now. The session stays attached to the new one.
     server.core.closed(old.conn, server.now);
     let newest = server.resume(new);
     assert_eq!(server.told(new), ["closed"]);
@@ -140,7 +140,7 @@ fn a_restart_gives_every_session_its_timeout_again_and_no_id_twice() {
     let client = before.connect();
     before.ask(client, &create_mode("/e", 1)).unwrap();
 
-    // In the same millisecond, on a clock that says so.
+    // Restart with the same wall-clock time, down to the millisecond.
     let mut after = Server::over(Settings::default(), before.core.state().clone());
     after.advance(9_999);
     let resumed = after.resume(client);

@@ -1,4 +1,4 @@
-//! Scenarios over the bytes: what each connection is sent, in order.
+//! Byte-level scenarios that check the frames sent to each connection, in order.
 
 mod containers;
 mod handshake;
@@ -21,11 +21,11 @@ use crate::wire::{
     XID_NOTIFICATION, connect_request_frame, request_frame,
 };
 
-/// A core, its time, and what it had to say.
+/// A core with its clock and recorded output.
 struct Server {
     core: Core,
     now: Now,
-    /// As the shell's: one for many calls. The effects are taken out after each.
+    /// Reused across calls, as in the real server. The effects are drained after each call.
     out: Output,
     sent: BTreeMap<ConnId, Vec<Bytes>>,
     conns: u64,
@@ -40,7 +40,7 @@ struct Client {
     password: [u8; 16],
 }
 
-/// What is recorded in place of a frame when a connection is closed.
+/// The marker that is recorded in place of a frame when a connection is closed.
 const CLOSED: Bytes = Bytes::new();
 
 impl Server {
@@ -53,7 +53,7 @@ impl Server {
     }
 
     fn over(settings: Settings, state: State) -> Self {
-        // Some uptime, and an odd one: nothing may hang on starting at zero.
+        // Start at an irregular uptime, so that nothing can depend on a clock that starts at zero.
         let now = Now { monotonic: Instant::from_nanos(7_000_000_123), wall_ms: 1_700_000_000_000 };
         let core = Core::new(settings, state, [7; 32], now);
         Self { core, now, out: Output::default(), sent: BTreeMap::new(), conns: 0, xid: 0 }
@@ -109,17 +109,17 @@ impl Server {
         self.send(conn, request_frame(xid, request).slice(4..));
     }
 
-    /// Everything a connection was sent since the last time.
+    /// Returns the frames sent to a connection since the previous call.
     fn take(&mut self, conn: ConnId) -> Vec<Bytes> {
         self.sent.remove(&conn).unwrap_or_default()
     }
 
-    /// The same for people: `NodeCreated /a`, `#3 Ok`, `closed`.
+    /// Like `take`, but formats each frame: `NodeCreated /a`, `#3 Ok`, `closed`.
     fn told(&mut self, client: Client) -> Vec<String> {
         self.take(client.conn).iter().map(describe).collect()
     }
 
-    /// A handshake: the answer, if there was one, and whether the connection was closed.
+    /// Performs a handshake. Returns the connection, the response if any, and whether the connection was closed.
     fn handshake(&mut self, request: &ConnectRequest) -> (ConnId, Option<ConnectResponse>, bool) {
         let conn = self.open();
         self.send(conn, connect_request_frame(request).slice(4..));
@@ -150,7 +150,7 @@ impl Server {
         Client { conn, session: response.session_id, password: response.password }
     }
 
-    /// Asks and gives the reply; what is sent before it must be taken first.
+    /// Sends a request and returns its reply. Earlier frames must have been taken first.
     fn ask(&mut self, client: Client, request: &Request) -> Result<Reply, Code> {
         assert!(!self.sent.contains_key(&client.conn), "{:?}", self.told(client));
         self.xid += 1;
@@ -167,7 +167,7 @@ impl Server {
         }
     }
 
-    /// Asks without looking at what comes back.
+    /// Sends requests without consuming their replies.
     fn tell(&mut self, client: Client, requests: &[Request]) {
         for request in requests {
             self.xid += 1;
@@ -175,7 +175,7 @@ impl Server {
         }
     }
 
-    /// Makes plain znodes and forgets about it.
+    /// Creates persistent znodes with a temporary session.
     fn with_nodes(mut self, paths: &[&str]) -> Self {
         let client = self.connect();
         for path in paths {

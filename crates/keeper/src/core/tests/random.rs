@@ -8,7 +8,7 @@ use crate::wire::{MultiOp, MultiReadOp, Perms, Watches};
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Connects as a new session, as one that was there before, or with the password of another.
+    /// Opens a new session or resumes an earlier one, possibly with another session's password.
     Connect {
         session: Option<usize>,
         password: Option<usize>,
@@ -203,7 +203,7 @@ fn run(steps: Vec<Step>) {
         replayed.replay(txn).unwrap();
     }
     assert_eq!(image(&replayed), image(server.core.state()), "the transactions make the state");
-    // The sessions end, the next round of containers begins, and each of them takes a step, or two.
+    // The sessions expire and the next container round begins. Each container takes one or two steps.
     for _ in 0..4 * PATHS.len() {
         server.advance(60_000);
     }
@@ -216,7 +216,7 @@ fn run(steps: Vec<Step>) {
     assert_eq!(server.core.state().counts().ephemerals, 0);
 }
 
-/// Every open connection was sent events, then at most the one reply; a close comes last.
+/// Checks that each connection received at most its one expected reply, and that no open connection is still waiting for one.
 fn check_sent(server: &mut Server, expected: &mut BTreeMap<ConnId, Vec<i32>>) {
     for (conn, frames) in std::mem::take(&mut server.sent) {
         let expected = expected.remove(&conn).unwrap_or_default();

@@ -3,12 +3,12 @@ use crate::wire::{ClientInfo, MultiOp, MultiReadOp, MultiResult, OpCode};
 
 #[test]
 fn malformed_requests_are_answered_as_by_zookeeper() {
-    // (op, body) -> what is told, zxids spent. As Debian's ZooKeeper 3.8.0 answered them.
+    // (op, body, frames sent, zxids used), as recorded from Debian's ZooKeeper 3.8.0.
     let rows: &[(i32, &[u8], &[&str], i64)] = &[
         (OpCode::Create.number(), b"\0\0", &["#5 MarshallingError"], 1),
         (OpCode::SetData.number(), b"", &["#5 MarshallingError"], 1),
         (OpCode::Multi.number(), b"\0\0", &["#5 MarshallingError"], 1),
-        // A multi of a read.
+        // A multi that contains a read.
         (
             OpCode::Multi.number(),
             b"\0\0\0\x04\0\xff\xff\xff\xff\0\0\0\x01/\0\xff\xff\xff\xff\x01\xff\xff\xff\xff",

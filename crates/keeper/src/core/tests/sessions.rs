@@ -48,7 +48,7 @@ fn what_keeps_a_session_alive() {
         (OpCode::GetData.number(), b"garbage", true),
         (OpCode::Auth.number(), b"\0\0\0\0\0\0\0\x02ip\xff\xff\xff\xff", false),
         (OpCode::Sasl.number(), b"\0\0\0\0", false),
-        // A frame in itself: what is asked for does not matter.
+        // Any other request extends the session, regardless of its type.
         (OpCode::WhoAmI.number(), b"", true),
     ];
     for (op, body, alive) in rows {

@@ -1,12 +1,12 @@
 use super::*;
 use crate::wire::{Id, Perms, WatcherKind, Watches};
 
-/// Sets watches, makes changes as another client, and compares what the first hears.
+/// Sets watches, makes changes as another client, and checks the events that the first client receives.
 fn check(watches: &[Request], changes: &[Request], heard: &[&str]) {
     let mut server = Server::new().with_nodes(&["/a", "/a/b", "/z"]);
     let (watching, changing) = (server.connect(), server.connect());
     for watch in watches {
-        // A watch on existence is answered with NoNode.
+        // `Exists` on a missing znode returns `NoNode` but still sets the watch.
         let _ = server.ask(watching, watch);
     }
     for change in changes {
@@ -28,7 +28,7 @@ fn one_time_watches_fire_once() {
     let below = [create("/a/n"), set("/a/n"), delete("/a/n")];
     check(&[children("/a", true)], &below, &["NodeChildrenChanged /a"]);
     check(&[data("/a", true), exists("/a", true)], &below, &[]);
-    // The root is watched by its name.
+    // The root must be watched as `/`, not as the empty path.
     check(&[children("/", true)], &[create("/n")], &["NodeChildrenChanged /"]);
     check(&[children("", true), data("", true)], &[create("/n"), set("/")], &[]);
 }
@@ -81,7 +81,7 @@ fn persistent_watches_fire_repeatedly() {
 fn a_connection_has_one_watch_per_kind_and_path() {
     let changes = [set("/a"), set("/a"), create("/a/n"), delete("/a/n")];
     let changed = "NodeChildrenChanged /a";
-    // One that fires once replaces one that stays, of its own kind only.
+    // A one-time watch replaces a persistent watch of the same kind only.
     check(&[add_watch("/a", 0), data("/a", true)], &changes, &["NodeDataChanged /a", changed, changed]);
     check(
         &[add_watch("/a", 0), children("/a", true)],
@@ -94,7 +94,7 @@ fn a_connection_has_one_watch_per_kind_and_path() {
         &["NodeDataChanged /a", "NodeDataChanged /a"],
     );
     check(&[add_watch("/a", 1), add_watch("/a", 0)], &[set("/a/b")], &[]);
-    // A recursive one is silent about children, one beside it that fires once is not.
+    // A recursive watch does not report child list changes, but a one-time child watch on the same path does.
     check(
         &[add_watch("/a", 1), children("/a", true)],
         &changes[2..],
@@ -183,8 +183,8 @@ fn watches_set_again_report_missed_changes() {
             "#-8 Ok",
         ]
     );
-    // Data of /old, /grown and /edge, existence of /gone and /never, children of /old, /set and /edge, and two of each
-    // persistent one. What happened at the zxid itself has been seen.
+    // Data watches on /old, /grown and /edge, existence watches on /gone and /never, child watches on /old, /set and /edge, and
+    // two for each persistent watch. The change at `seen` itself counts as seen.
     assert_eq!(server.core.watch_counts().watches, 3 + 2 + 3 + 4);
     server.tell(client, &[create("/never"), set("/old"), create("/set/x"), create("/r"), create("/r/s")]);
     let told = server.told(client);
@@ -231,7 +231,7 @@ fn the_connection_with_most_watches_is_closed_at_the_total_limit() {
         let (greedy, modest) = (server.connect(), server.connect());
         let _ = server.ask(modest, &exists("/modest", true));
         for path in ["/one", "/two", "/six"] {
-            // The third would be the greedy one's sixth watch, and the seventh of all.
+            // The third path adds the greedy client's sixth watch, which is the seventh in total.
             server.tell(greedy, &[add_watch(path, 0)]);
         }
         assert_eq!(server.told(greedy).last().map(String::as_str), Some("closed"));
@@ -240,7 +240,7 @@ fn the_connection_with_most_watches_is_closed_at_the_total_limit() {
         let greedy = server.resume(greedy);
         server.ask(greedy, &add_watch("/one", 0)).unwrap();
         server.ask(greedy, &add_watch("/two", 0)).unwrap();
-        // Now it is the modest one that passes the bound, and keeps its watches all the same.
+        // Now the modest client exceeds the total limit, but keeps its watches.
         let _ = server.ask(modest, &exists("/longer", true));
         let _ = server.ask(modest, &children("/", true));
         assert_eq!(server.told(greedy), ["closed"]);

@@ -1,4 +1,4 @@
-//! Snapshots that go wrong, and an end in the middle of one.
+//! Failed snapshots, and shutdown during a snapshot.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use super::*;
 use crate::state::State;
 use crate::store;
 
-/// A busy machine takes its time; nothing that works takes this long.
+/// Timeout for expected events, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A log for which a snapshot is due after each change, and what hands it the changes.
+/// A log for which a snapshot is due after each change, and the state that produces the changes.
 struct Fixture {
     dir: TempDir,
     state: State,
@@ -35,7 +35,7 @@ impl Fixture {
         Self { dir, state, log, reports }
     }
 
-    /// One more change, with an image for the snapshot.
+    /// Writes one change, with an image for the snapshot.
     fn change(&mut self) {
         let id = self.state.last_zxid() + 1;
         let txn = self.state.create_session(id, 1_000, [0; 16], 0).txn;
@@ -50,7 +50,7 @@ impl Fixture {
         names.filter(|name| name.as_encoded_bytes().starts_with(b"snapshot.0")).count()
     }
 
-    /// Closes the log in order.
+    /// Closes the log gracefully.
     fn close(&mut self) {
         self.log.close();
         let report = self.reports.blocking_recv();
@@ -81,7 +81,7 @@ fn snapshots_continue_after_one_that_failed_or_panicked() {
 #[test]
 fn the_end_does_not_wait_for_a_running_snapshot() {
     let mut fixture = Fixture::new(Box::new(|job, done| {
-        // Only the end of the log lets it go on: a snapshot that takes as long as that.
+        // Simulate a slow snapshot by blocking until the log is closed.
         let slow = move || {
             let deadline = Instant::now() + PATIENCE;
             while !job.is_given_up() && Instant::now() < deadline {

@@ -1,8 +1,8 @@
-//! What Debian's ZooKeeper 3.8.0 answered when it was asked the same, in the same order.
+//! Checks responses against those recorded from Debian's ZooKeeper 3.8.0 for the same sequence of requests.
 
 use super::*;
 
-/// Asks in this order; each answer was recorded from ZooKeeper: a path (or nothing) or an error.
+/// Sends the requests in order, and checks each against ZooKeeper's recorded response: a path (possibly empty) or an error.
 fn agree(asker: &mut Asker, rows: Vec<(Request, Result<&str, Code>)>) {
     for (op, expected) in rows {
         let answer = match asker.result(op.clone()) {
@@ -44,7 +44,7 @@ fn creates() {
             (plain("/\u{ffef}"), Ok("/\u{ffef}")),
             (plain("/\u{fff0}"), Err(BadArguments)),
             (plain("/\u{1f600}"), Err(BadArguments)),
-            // The fourth create below the root; its counter is the number of creates before it.
+            // The next successful create is the fourth below the root, and its counter is the number of earlier ones.
             (flags("", 2), Err(BadArguments)),
             (flags("/", 2), Ok("/0000000003")),
             (flags("//", 2), Err(BadArguments)),
@@ -70,7 +70,7 @@ fn creates() {
         ],
     );
     assert_eq!(asker.state.last_zxid(), 1 + 40, "each of them has spent a zxid, and the session");
-    // Here we differ: ZooKeeper logs the first, and cannot apply what it has logged; and it keeps quotas.
+    // Intentional differences: ZooKeeper logs the first request and then fails to apply it, and it supports quotas.
     agree(
         &mut asker,
         vec![
@@ -131,7 +131,7 @@ fn deletes_and_sets() {
                 Request::Reconfig { joining: None, leaving: None, members: None, config_id: -1 },
                 Err(ReconfigDisabled),
             ),
-            // The parent is asked before the child is looked for.
+            // The parent's ACL is checked before the child is looked up.
             (
                 with_acl("/dig", vec![entry(1, "world", "anyone"), entry(31, "digest", "me:secret")]),
                 Ok("/dig"),
@@ -145,10 +145,10 @@ fn deletes_and_sets() {
     );
     assert_eq!(asker.state.last_zxid(), 1 + 42, "each of them has spent a zxid, and the session");
     assert_eq!((asker.stat("/a").version, asker.stat("/a").aversion), (1, 2));
-    // ZooKeeper never answers a check by itself that passes, but it spends the zxid.
+    // ZooKeeper sends no reply to a successful standalone check, but it uses a zxid.
     assert_eq!(asker.result(check("/a", 1)), Ok(Reply::Empty));
     assert_eq!(asker.state.last_zxid(), 1 + 43);
-    // A session that is gone; flags are looked at first.
+    // With an unknown session, the flags are still validated first.
     asker.session = 0x200;
     agree(
         &mut asker,
@@ -246,7 +246,7 @@ fn counters_wrap_around_like_java_ints() {
             (set("/a", "", i32::MIN), Ok("")),
             (flags("/a/", 2), Ok("/a/2147483646")),
             (flags("/a/", 2), Ok("/a/2147483647")),
-            // The number of creates does not grow any more: every further name is taken.
+            // The creation counter has saturated, so the next sequential name already exists.
             (flags("/a/", 2), Err(Code::NodeExists)),
             (flags("/a/x", 2), Ok("/a/x2147483647")),
         ],

@@ -1,4 +1,4 @@
-//! What watches may fire for, in ZooKeeper's order.
+//! The changes that trigger watches, in ZooKeeper's order.
 
 use super::*;
 use crate::state::ChangeKind::{self, ChildrenChanged, Created, DataChanged, Deleted};
@@ -43,7 +43,7 @@ fn multis_and_closing_sessions_report_their_changes() {
         (ChildrenChanged, "/"),
     ];
     assert_eq!(of(&asker.write(Request::Multi(ops))), expected);
-    // ZooKeeper's order is that of a hash set; ours is that of the paths.
+    // ZooKeeper uses the order of a hash set, whereas the keeper sorts by path.
     let expected = [
         (Deleted, "/a"),
         (ChildrenChanged, "/"),

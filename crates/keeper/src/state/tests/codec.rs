@@ -1,4 +1,4 @@
-//! Transactions as bytes.
+//! Encoding and decoding of transactions.
 
 use super::*;
 use crate::state::{Edit, NodeKind, Txn, TxnBody, TxnError};

@@ -1,4 +1,4 @@
-//! Containers: what becomes of them, and what an older release makes of them.
+//! Creation, search and deletion of containers.
 
 use super::*;
 use crate::state::Search;
@@ -11,13 +11,13 @@ fn container(path: &str, flags: i32) -> Request {
 fn a_container_is_due_after_its_last_child_is_deleted() {
     let mut asker = Asker::new();
     let search = |asker: &Asker| asker.state.search_containers("", None, 100);
-    // The kind of the request decides, whatever its flags say beside it.
+    // The op code makes a container, regardless of the flags.
     for (path, flags) in [("/c", 4), ("/plain", 0), ("/mine", 1)] {
         let Ok(Reply::PathStat { stat, .. }) = asker.result(container(path, flags)) else { panic!("{path}") };
         assert_eq!(stat, asker.stat(path));
         assert_eq!(stat.ephemeral_owner, 0, "clients do not see that it is one");
     }
-    // A plain create makes none, whatever its flags say.
+    // A plain create never makes a container, regardless of the flags.
     asker.write(Request::Create(create("/no", "", 4)));
     asker.write(plain("/no/x"));
     asker.write(delete("/no/x", -1));
@@ -50,7 +50,7 @@ fn a_search_is_limited_and_can_continue() {
     assert_eq!(search("", None, 2), Search::Behind("/b".to_owned()));
     assert_eq!(search("/b", None, 2), Search::Found("/d".to_owned()));
     assert_eq!(search("/d", None, 2), Search::Ended);
-    // Made at 1010, 1020, 1030.
+    // The containers were created at 1010, 1020 and 1030 ms.
     assert_eq!(search("", Some(1010), 100), Search::Found("/d".to_owned()));
     assert_eq!(search("", Some(1011), 100), Search::Found("/a".to_owned()));
     assert_eq!(search("/a", Some(1021), 100), Search::Found("/b".to_owned()));

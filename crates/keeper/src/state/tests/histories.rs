@@ -1,4 +1,4 @@
-//! A state is its transactions, and its image.
+//! A state can be reconstructed from its transactions or from its image.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,7 @@ fn written(image: &Image) -> Vec<u8> {
     bytes
 }
 
-/// An image, and what it must come to when it is read.
+/// Returns an image, and the values expected after reading it back.
 fn taken(state: &State) -> (Image, [u8; 20], Counts, Vec<String>) {
     (state.image(), state.fingerprint(), state.counts(), empty_containers(state))
 }
@@ -58,7 +58,7 @@ proptest! {
         prop_assert_eq!(read.fingerprint(), fingerprint);
         prop_assert_eq!(read.counts(), counts);
         prop_assert_eq!(empty_containers(&read), containers);
-        // What is derived is there again, too: both close the session alike.
+        // Derived indexes are rebuilt too, so both copies close the session identically.
         let mut copy = State::read_from(&bytes[..]).unwrap();
         prop_assert_eq!(read.close_session(1, 5).changes.len(), 2 * ephemerals(&copy, 1));
         copy.close_session(1, 5);

@@ -1,4 +1,4 @@
-//! The state as a whole, against answers of Debian's ZooKeeper 3.8.0 and against a naive model.
+//! Tests of the state against responses from Debian's ZooKeeper 3.8.0 and against a naive model.
 
 mod answers;
 mod changes;
@@ -14,10 +14,10 @@ use bytes::Bytes;
 use super::{Caller, State, Written};
 use crate::wire::{Acl, Code, Create, Id, Perms, Reply, Request, Stat};
 
-/// The session that most tests have; its opening is zxid 1.
+/// The default session of the tests. Opening it uses zxid 1.
 const SESSION: i64 = 0x100;
 
-/// A state with an open session, and who asks it.
+/// A state with an open session, and the identities of its client.
 struct Asker {
     state: State,
     session: i64,
@@ -32,7 +32,7 @@ impl Asker {
         Self { state, session: SESSION, ids: vec![id("ip", "127.0.0.1")], time_ms: 1000 }
     }
 
-    /// Each write is made 10 ms after the one before.
+    /// Performs a write 10 ms after the previous one.
     fn write(&mut self, op: Request) -> Written {
         self.time_ms += 10;
         let caller = Caller { session: self.session, ids: &self.ids, cxid: 5, time_ms: self.time_ms };

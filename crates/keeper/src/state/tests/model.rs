@@ -1,4 +1,4 @@
-//! The state beside a model that is as naive as can be: a map from paths to znodes, copied before each multi.
+//! Compares the state with a naive model: a map from paths to znodes, copied before each multi.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ struct Model {
     zxid: i64,
 }
 
-/// Who writes, and when.
+/// The caller and time of a write.
 struct By {
     session: i64,
     ids: Vec<Id>,
@@ -263,7 +263,7 @@ fn matches(current: i32, expected: i32) -> Result<(), Code> {
     if expected == -1 || expected == current { Ok(()) } else { Err(Code::BadVersion) }
 }
 
-/// The lists of the histories are empty, or valid but for `auth` of somebody unknown.
+/// Validates an ACL. Generated ACLs are invalid only if they are empty, or use `auth` without an authenticated user.
 fn acl(by: &By, given: Vec<Acl>) -> Result<Vec<Acl>, Code> {
     let digest = by.ids.iter().find(|id| id.scheme == "digest");
     match given.first().ok_or(Code::InvalidAcl)?.scheme.as_str() {

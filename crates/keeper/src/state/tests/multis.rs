@@ -1,4 +1,4 @@
-//! Multis: what ZooKeeper answered to the same.
+//! Checks multis against the responses recorded from ZooKeeper.
 
 use super::*;
 use crate::wire::{MultiOp, MultiResult};
@@ -98,7 +98,7 @@ fn a_refused_operation_undoes_the_multi() {
         assert_eq!(written.changes, []);
         assert_eq!(asker.state.fingerprint(), refused.fingerprint(), "{ops:?} leaves something behind");
     }
-    // The counter is where it was.
+    // The sequence counter is unchanged.
     assert_eq!(
         asker.result(Request::Create(create("/n-", "", 2))),
         Result::Ok(Reply::Path("/n-0000000002".to_owned()))
@@ -108,7 +108,7 @@ fn a_refused_operation_undoes_the_multi() {
 #[test]
 fn the_acls_of_a_multi_are_limited_together() {
     let mut asker = Asker::new();
-    // Few identities are this long, but a multi has room for many more creates.
+    // Real identities are shorter, but a real multi can contain many more creates.
     asker.ids.push(id("digest", &"x".repeat(1_000_000)));
     let mine =
         |path: &str| MultiOp::Create(Create { acl: vec![entry(31, "auth", "")], ..create(path, "", 2) });

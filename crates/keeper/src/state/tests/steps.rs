@@ -1,4 +1,4 @@
-//! Random histories: few names, few versions and few sessions, so that most things meet.
+//! Random histories with few names, versions and sessions, so that operations often conflict.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -17,25 +17,25 @@ pub(super) enum Step {
     },
     Open(i64),
     Close(i64),
-    /// The server deletes the first container that is to go.
+    /// The server deletes the first container that is due.
     Sweep,
 }
 
-/// The identities that a write is made with.
+/// Returns the identities of a writer.
 pub(super) fn ids(authenticated: bool) -> Vec<Id> {
     let mut ids = vec![id("ip", "127.0.0.1")];
     ids.extend(authenticated.then(|| id("digest", "me:hash")));
     ids
 }
 
-/// Makes the step on the state.
+/// Applies the step to the state.
 pub(super) fn take(state: &mut State, step: Step, time_ms: i64) -> Written {
     match step {
         Step::Open(session) => state.create_session(session, 4000, [3; 16], time_ms),
         Step::Close(session) => state.close_session(session, time_ms),
         Step::Sweep => match state.search_containers("", None, usize::MAX) {
             Search::Found(path) => state.delete_container(&path, time_ms).expect("it is there, and empty"),
-            // Each step spends a zxid.
+            // Every step must use a zxid.
             Search::Behind(_) | Search::Ended => state.close_session(0, time_ms),
         },
         Step::Write { session, authenticated, op } => {
@@ -44,7 +44,7 @@ pub(super) fn take(state: &mut State, step: Step, time_ms: i64) -> Written {
     }
 }
 
-/// A history. It begins with the opening of two of three sessions.
+/// Generates a history that begins by opening two of the three sessions.
 pub(super) fn history(len: usize) -> impl Strategy<Value = Vec<Step>> {
     vec(step(), 0..len).prop_map(|steps| [Step::Open(1), Step::Open(2)].into_iter().chain(steps).collect())
 }

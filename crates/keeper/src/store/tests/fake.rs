@@ -1,5 +1,5 @@
-//! A disk in memory that remembers every operation, can fail at any, and can say what a power cut at any moment
-//! leaves behind.
+//! An in-memory disk that records every operation, can fail at any of them, and can compute its contents after a power failure at
+//! any point.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use super::super::space::Volume;
 
 const SECTOR: usize = 512;
 
-/// What is on a disk.
+/// The contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) names: BTreeMap<String, usize>,
@@ -45,7 +45,7 @@ pub(super) enum Op {
     Sync {
         inode: usize,
     },
-    /// The entry `to` names the file from now on, as the directory's blocks have it.
+    /// Points the directory entry `to` at the file's inode.
     Rename {
         from: String,
         to: String,
@@ -57,7 +57,7 @@ pub(super) enum Op {
     SyncNames,
 }
 
-/// Which operations fail, and how.
+/// A predicate that selects the operations to fail, and their error.
 pub(super) type Refusal = (fn(&Op) -> bool, io::ErrorKind);
 
 #[derive(Debug, Default)]
@@ -65,9 +65,9 @@ struct Inner {
     start: Content,
     now: Content,
     ops: Vec<Op>,
-    /// The operation that fails, as all after it do; a write does this many bytes before.
+    /// The index of the first operation that fails, and the number of bytes that it still writes. All later operations fail too.
     fails_at: Option<(usize, usize)>,
-    /// What fails for now, while all else works, and how.
+    /// The operations that currently fail while all others succeed.
     refuses: Option<Refusal>,
     /// Size of the volume; `None` if it is unlimited.
     total_bytes: Option<u64>,
@@ -96,14 +96,14 @@ impl Inner {
 pub(super) struct FakeDisk(Arc<Mutex<Inner>>);
 
 impl FakeDisk {
-    /// A disk that holds this, safely.
+    /// Creates a disk on which `content` is durable.
     pub(super) fn with(content: Content) -> Self {
         let inner = Inner { start: content.clone(), now: content, ..Inner::default() };
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// The disk as a process finds it whose predecessor was killed after the first `ops` operations: everything is
-    /// there, and what was not synced is still not safe.
+    /// Returns the disk after the process is killed following the first `ops` operations. All writes are visible, but unsynced
+    /// ones are still not durable.
     pub(super) fn killed_after(&self, ops: usize) -> Self {
         let inner = self.inner();
         let (start, ops) = (inner.start.clone(), inner.ops[..ops].to_vec());
@@ -118,7 +118,7 @@ impl FakeDisk {
         disk
     }
 
-    /// From now on these operations fail, and only they; `None` makes the disk good again.
+    /// Makes the selected operations fail from now on. `None` restores normal operation.
     pub(super) fn refuse(&self, what: Option<Refusal>) {
         self.inner().refuses = what;
     }
@@ -152,12 +152,12 @@ impl FakeDisk {
         self.inner().ops.clone()
     }
 
-    /// What all see while the power stays on.
+    /// Returns the visible contents, including unsynced writes.
     pub(super) fn now(&self) -> Content {
         self.inner().now.clone()
     }
 
-    /// What a power cut after the first `ops` operations leaves.
+    /// Returns the contents after a power failure that follows the first `ops` operations.
     pub(super) fn after_power_cut(&self, ops: usize, cut: &mut Cut) -> Content {
         let inner = self.inner();
         power_cut(&inner.start, &inner.ops[..ops], cut)
@@ -216,20 +216,20 @@ fn apply(content: &mut Content, op: &Op) {
     }
 }
 
-/// What of the operations that no sync covered reaches the disk.
+/// Selects which unsynced operations survive a power failure.
 #[derive(Debug)]
 pub(super) enum Cut<'a> {
     /// Nothing.
     None,
-    /// Everything: what a killed process leaves.
+    /// Everything, as after the process is killed.
     All,
-    /// Names but no bytes.
+    /// Directory changes, but no file contents.
     Names,
-    /// Bytes but no names.
+    /// File contents, but no directory changes.
     Bytes,
-    /// Everything, but of the last operation, a write, only so many bytes.
+    /// Everything, except that the last operation, a write, is truncated to this many bytes.
     Short(usize),
-    /// Any sectors of any write, any names, in any combination.
+    /// A random combination of sectors and directory changes.
     Any(&'a mut StdRng),
 }
 
@@ -252,7 +252,7 @@ impl Cut<'_> {
 }
 
 fn power_cut(start: &Content, ops: &[Op], cut: &mut Cut) -> Content {
-    // Where the last sync of each file and of the names is: what is before it is safe.
+    // The positions of the last sync of the directory and of each file. Earlier operations are durable.
     let synced_names = ops.iter().rposition(|op| *op == Op::SyncNames);
     let synced = |file: usize| ops.iter().rposition(|op| matches!(op, Op::Sync { inode } if *inode == file));
     let mut content = start.clone();
@@ -277,7 +277,7 @@ fn power_cut(start: &Content, ops: &[Op], cut: &mut Cut) -> Content {
             }
             Op::Write { inode, .. } if safe(synced(*inode)) => apply(&mut content, op),
             Op::Write { inode, offset, bytes } => {
-                // Few cuts are wild, most lose or keep long runs of sectors.
+                // Half of the writes are kept or lost as a whole, and the others sector by sector.
                 let whole = match cut {
                     Cut::Any(random) => random.next_u32() % 2 == 0,
                     _ => true,

@@ -1,4 +1,4 @@
-//! Every crash there is, on a fake disk; every bit flipped; every operation failing.
+//! Exhaustive tests of crashes, bit flips and failing operations on a fake disk.
 
 mod fake;
 mod space;
@@ -24,14 +24,14 @@ fn open(disk: &FakeDisk) -> Result<(Store, State), OpenError> {
     Store::open_on(Arc::new(disk.clone()), None, options())
 }
 
-/// What had been promised after so many operations of the disk.
+/// The zxid that was acknowledged after a given number of disk operations.
 struct Promise {
     ops: usize,
     zxid: i64,
 }
 
-/// Runs the story in groups of one to four transactions, with snapshots as they come due, each of which ends while
-/// the groups go on. Returns what was acknowledged when, and the first error.
+/// Writes the story in groups of one to four transactions, with snapshots that overlap later groups. Returns the acknowledgments
+/// and the first error.
 fn run(disk: &FakeDisk, story: &Story) -> (Vec<Promise>, Option<String>) {
     let mut promises = Vec::new();
     let mut go = || -> Result<(), String> {
@@ -69,7 +69,8 @@ fn promised(promises: &[Promise], ops: usize) -> i64 {
     promises.iter().filter(|promise| promise.ops <= ops).map(|promise| promise.zxid).max().unwrap_or(0)
 }
 
-/// Opens what a crash left: never refused, nothing promised lost, nothing made up. Returns the last zxid.
+/// Checks that recovery after a crash succeeds, loses no acknowledged transaction and produces a state of the story. Returns the
+/// last zxid, the disk and the report.
 #[track_caller]
 fn recovers(content: &Content, story: &Story, promised: i64, what: &str) -> (i64, FakeDisk, Recovery) {
     let disk = FakeDisk::with(content.clone());
@@ -85,7 +86,7 @@ fn recovers(content: &Content, story: &Story, promised: i64, what: &str) -> (i64
     (zxid, disk, store.recovery().clone())
 }
 
-/// Another history than the story's begins where it ends: nothing of what was cut off may come back.
+/// Appends a transaction that diverges from the story, and checks that no truncated record reappears.
 #[track_caller]
 fn goes_elsewhere(disk: &FakeDisk, what: &str) {
     let (mut store, mut state) = open(disk).unwrap();
@@ -98,7 +99,7 @@ fn goes_elsewhere(disk: &FakeDisk, what: &str) {
     assert_eq!(store.recovery().torn, None, "{what}, elsewhere");
 }
 
-/// A crash after every operation, in many variants, and during the recovery from it, and work that goes on.
+/// Crashes after every operation in many variants, crashes again during recovery, and then continues writing.
 #[test]
 #[ignore = "long: CPU-intensive"]
 fn every_crash_keeps_acknowledged_transactions() {
@@ -124,7 +125,7 @@ fn every_crash_keeps_acknowledged_transactions() {
             .map(|mut cut| disk.after_power_cut(at, &mut cut))
             .chain((0..30).map(|_| disk.after_power_cut(at, &mut Cut::Any(&mut random))).collect::<Vec<_>>())
             .collect();
-        // A kill instead of a power cut; what the next process shows must survive a power cut then.
+        // Kill the process without a power failure. The recovered state must then survive one.
         let killed = disk.killed_after(at);
         let (_, state) = open(&killed).unwrap();
         for mut cut in [Cut::None, Cut::Any(&mut random)] {
@@ -136,7 +137,7 @@ fn every_crash_keeps_acknowledged_transactions() {
             let (zxid, recovered, report) = recovers(content, &story, promised, &what);
             crashes += 1;
             torn += u64::from(report.torn.is_some());
-            // What recovery showed to clients stays, whatever happens next.
+            // The recovered state is visible to clients, so it must survive another crash.
             let opened = recovered.ops().len();
             for mut cut in [Cut::None, Cut::Any(&mut random)] {
                 recovers(
@@ -159,7 +160,7 @@ fn every_crash_keeps_acknowledged_transactions() {
             }
         }
     }
-    // The enumeration is worth nothing if it never met what it is about.
+    // Ensure that the enumeration actually produced these cases.
     assert!(crashes > 3000 && torn > 300 && second_crashes > 1000, "{crashes} {torn} {second_crashes}");
     println!(
         "{} operations, {crashes} crashes, {torn} torn tails, {second_crashes} second crashes",
@@ -167,7 +168,7 @@ fn every_crash_keeps_acknowledged_transactions() {
     );
 }
 
-/// From the first operation that fails on, nothing is acknowledged and nothing is lost.
+/// After the first failed operation, nothing more is acknowledged and nothing acknowledged is lost.
 #[test]
 fn a_failed_disk_stops_the_store_and_loses_nothing() {
     let story = Story::new(25, 1300);
@@ -198,7 +199,7 @@ fn go_on(store: &mut Store, state: &mut State, txns: &[Txn]) {
     }
 }
 
-/// Whatever fails before a new segment has its name, the log goes on in the old one.
+/// If any step fails before a new segment is renamed into place, the log continues in the old segment.
 #[test]
 fn the_log_continues_after_a_failed_rotation() {
     let steps: [Refusal; 5] = [
@@ -231,7 +232,7 @@ fn the_log_continues_after_a_failed_rotation() {
     }
 }
 
-/// A rename that may have been done all the same is the end: the log must not go on in two segments.
+/// A failed rename that may have taken effect stops the store, because the log must not continue in two segments.
 #[test]
 fn a_rename_with_unknown_result_stops_the_store() {
     let story = Story::new(12, 1300);
@@ -276,7 +277,7 @@ fn a_snapshot_that_is_given_up_leaves_no_file() {
     recovers(&disk.now(), &story, 12, "after a snapshot that was given up");
 }
 
-/// Or one that is given up would still wait for the disk to take gigabytes.
+/// Otherwise a canceled snapshot would still have to wait for gigabytes to reach the disk.
 #[test]
 fn a_snapshot_is_synced_as_it_grows() {
     let disk = FakeDisk::default();
@@ -296,7 +297,7 @@ fn a_snapshot_is_synced_as_it_grows() {
     assert!(most < snapshot::SYNC_EVERY_BYTES * 5 / 4, "{most} bytes at once");
 }
 
-/// The snapshot counts, and the next one removes what this one could not.
+/// The snapshot is valid, and the next one deletes the files that this one could not.
 #[test]
 fn a_snapshot_succeeds_even_if_old_files_cannot_be_deleted() {
     let story = Story::new(36, 1300);
@@ -330,7 +331,7 @@ fn after_a_failed_sync_the_store_refuses_all_calls() {
     assert!(store.append(&story.txns[1..2]).is_err() && store.sync().is_err() && store.append(&[]).is_err());
 }
 
-/// A directory with two snapshots and a log that goes on.
+/// Builds a directory by writing `story`, with or without a closing record.
 fn busy(story: Story, closed: bool) -> (Story, Content) {
     let disk = FakeDisk::default();
     let (promises, error) = run(&disk, &story);
@@ -340,7 +341,7 @@ fn busy(story: Story, closed: bool) -> (Story, Content) {
     (story, content)
 }
 
-/// What opening makes of damage: the whole state, or a refusal that names the file.
+/// Opens a damaged directory. Returns `true` if the whole state is recovered, and `false` for an error that names the file.
 fn endures(content: Content, story: &Story, what: &str) -> bool {
     let disk = FakeDisk::with(content);
     let opened = std::panic::catch_unwind(AssertUnwindSafe(|| open(&disk)));
@@ -383,7 +384,7 @@ fn a_missing_file_is_detected() {
         let mut without = content.clone();
         without.names.remove(name);
         let endured = endures(without, &story, name);
-        // A segment that its snapshot speaks of is missed even if a newer snapshot makes it superfluous.
+        // A snapshot's segment is reported as missing even if a newer snapshot makes it unnecessary.
         let needless = match segment::base_of(name) {
             Some(base) => base < last_snapshot && !content.names.contains_key(&snapshot::name(base)),
             None => true,
@@ -397,7 +398,7 @@ fn refusal(content: Content) -> String {
     open(&FakeDisk::with(content)).map(|_| ()).unwrap_err().to_string()
 }
 
-/// What people read: the file, the offset, what is known, what to do.
+/// Error messages contain the file, the offset, the problem and a hint.
 #[test]
 fn errors_say_what_to_do() {
     let (_, content) = busy(Story::new(8, 1300), false);
@@ -439,7 +440,7 @@ fn errors_say_what_to_do() {
     );
 }
 
-/// Formats inside of the files: neither is damage, nor is an older snapshot taken instead.
+/// A newer format inside a file is neither reported as damage nor bypassed by using an older snapshot.
 #[test]
 fn files_of_a_later_version_are_not_reported_as_damaged() {
     let (_, content) = busy(Story::new(31, 1300), false);

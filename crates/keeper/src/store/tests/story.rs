@@ -1,4 +1,4 @@
-//! Transactions, and the state after each.
+//! A fixed sequence of transactions, and the state after each.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ const EPHEMERAL_SEQUENTIAL: i32 = 3;
 
 pub(super) struct Story {
     pub(super) txns: Vec<Txn>,
-    /// The state after so many of them, as a snapshot has it.
+    /// The encoded image of the state after each number of transactions.
     pub(super) images: Vec<Vec<u8>>,
 }
 
@@ -20,7 +20,7 @@ pub(super) fn image(state: &State) -> Vec<u8> {
 }
 
 impl Story {
-    /// Sessions that come and go, nodes of all kinds, refused writes, data of up to `bytes_max`, some of it zeros.
+    /// Generates sessions, znodes of all kinds, rejected writes, and data of up to `bytes_max`, some of it all zeros.
     pub(super) fn new(len: usize, bytes_max: usize) -> Self {
         let mut state = State::new();
         let mut story = Self { txns: Vec::new(), images: vec![image(&state)] };

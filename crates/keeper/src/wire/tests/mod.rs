@@ -1,4 +1,4 @@
-//! The codec against what ZooKeeper sent, and against itself.
+//! Tests of the codec against frames recorded from ZooKeeper, and round-trip tests.
 
 mod recorded;
 mod round_trip;

@@ -1,4 +1,4 @@
-//! What ZooKeeper 3.8.0 answered, byte for byte.
+//! Byte-for-byte comparison with frames recorded from ZooKeeper 3.8.0.
 
 use bytes::{Bytes, BytesMut};
 
@@ -50,7 +50,7 @@ impl Row {
     }
 }
 
-/// Without the length of the frame.
+/// Returns a frame without its length prefix.
 fn body_of(frame: &Bytes) -> Bytes {
     assert_eq!(frame[..4], u32::try_from(frame.len() - 4).unwrap().to_be_bytes());
     frame.slice(4..)
@@ -69,10 +69,10 @@ fn connecting() {
     }
 }
 
-/// What is written again is what was recorded: all replies and events, and all requests that a well-behaved client sends.
+/// Re-encoding reproduces the recorded bytes of all replies and events, and of all requests from a well-behaved client.
 #[test]
 fn recorded_frames_are_encoded_identically() {
-    // Null where this crate reads an empty string or list, flags that say another kind than the header, bytes behind the end.
+    // Requests that do not round-trip: nulls that decode as empty, flags that contradict the header, and trailing bytes.
     let unusual = [
         "create null acl",
         "multi header container",
@@ -98,7 +98,7 @@ fn recorded_frames_are_encoded_identically() {
         let frame = if header.xid == XID_NOTIFICATION {
             event_frame(&WatchedEvent::decode(&body).unwrap())
         } else if ["getAcl surrogates", "sync emoji", "invalid utf8 sync"].contains(&row.name) {
-            // As with ZooKeeper's own client, what was garbled cannot be read back: the next test looks at these.
+            // Garbled strings do not round-trip, as with ZooKeeper's own client. The next test covers these.
             continue;
         } else if header.err == 0 && row.name != "sync null" {
             reply_frame(header, &Reply::decode(row.op(), &body).unwrap())
@@ -118,7 +118,7 @@ fn recorded_frames_are_encoded_identically() {
     assert!(compared > 100, "{compared}");
 }
 
-/// A path goes back as a Java server makes of it: surrogates apart, and U+FFFD for what was no UTF-8.
+/// A path is echoed as by a Java server: with surrogates encoded separately, and U+FFFD for invalid UTF-8.
 #[test]
 fn sync_paths_are_garbled_like_by_zookeeper() {
     for name in ["sync", "sync emoji", "invalid utf8 sync"] {
@@ -129,28 +129,28 @@ fn sync_paths_are_garbled_like_by_zookeeper() {
     }
 }
 
-/// Reading refuses just what ZooKeeper could not read.
+/// Decoding rejects exactly the requests that ZooKeeper could not parse.
 #[test]
 fn requests_refused_by_zookeeper_are_malformed() {
     for row in rows().iter().filter(|row| row.op != "first") {
         let (header, _) = ReplyHeader::split(&row.answer).unwrap();
         let refused = header.err == Code::MarshallingError.number();
         match row.name {
-            // Numbers and ids that are looked at later.
+            // These numbers and IDs are validated after decoding.
             "addWatch bad mode" | "removeWatches bad kind" => assert!(refused && row.decode().is_ok()),
             name if name.starts_with("acl null id") => assert!(row.decode().is_ok(), "{name}"),
-            // Not for clients; what ZooKeeper reads is not the body alone.
+            // Clients never send this operation, and ZooKeeper parses more than its body.
             "deleteContainer" => {
                 assert_eq!(row.decode(), Err(DecodeError::Misplaced(OpCode::DeleteContainer)))
             }
-            // Null for a name: the documented exceptions.
+            // Null paths are the documented exceptions.
             "sync null" | "addWatch null" => assert_eq!(row.decode(), Err(DecodeError::Null("path"))),
             name => assert_eq!(row.decode().is_err(), refused, "{name}: {:?}", row.decode()),
         }
     }
 }
 
-/// Reading and writing could be wrong in the same way: these rows have been read by a person.
+/// Checks explicit expected values, because matching errors in the decoder and the encoder would pass a round trip.
 #[test]
 fn recorded_frames_are_decoded_correctly() {
     let Reply::PathStat { path, stat } = Row::of("create2").reply() else { panic!() };
@@ -187,7 +187,7 @@ fn recorded_frames_are_decoded_correctly() {
     let infos = infos.map(|(scheme, user)| ClientInfo { scheme: scheme.to_owned(), user: user.to_owned() });
     assert_eq!(Row::of("whoAmI").reply(), Reply::WhoAmI(infos.to_vec()));
 
-    // A create2 in a multi is answered as a create.
+    // A `Create2` in a multi gets the result of a `Create`.
     let Reply::Multi(results) = Row::of("multi").reply() else { panic!() };
     let [
         MultiResult::Create { .. },

@@ -1,4 +1,4 @@
-//! Everything that can be written is read as it was.
+//! Every value decodes to what was encoded.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -10,12 +10,12 @@ use crate::wire::{
     OpCode, Perms, Reply, Request, Stat, WatchedEvent, Watches,
 };
 
-/// A path or another string: ASCII, two and three bytes, NUL.
+/// Generates a string of ASCII, two-byte, three-byte and NUL characters.
 fn text() -> impl Strategy<Value = String> {
     "[/a-z\u{0}\u{E9}\u{2603}]{0,12}"
 }
 
-/// The same, of characters that ZooKeeper itself garbles when it writes them.
+/// Like `text`, but also generates characters that ZooKeeper garbles when it encodes them.
 fn any_text() -> impl Strategy<Value = String> {
     prop_oneof![9 => text(), 1 => Just("/\u{1F600}".to_owned())]
 }
@@ -60,7 +60,7 @@ fn multi_read_op() -> impl Strategy<Value = MultiReadOp> {
     ]
 }
 
-/// Requests of one path and one number or flag.
+/// Generates requests with at most a path and one number or flag.
 fn small_request() -> impl Strategy<Value = Request> {
     (any_text(), any::<i32>(), any::<bool>(), 0..16).prop_map(|(path, number, watch, which)| match which {
         0 => Request::Delete { path, version: number },
@@ -137,7 +137,7 @@ fn result() -> impl Strategy<Value = MultiResult> {
     ]
 }
 
-/// A reply with an op that has it.
+/// Generates a reply with a matching op code.
 fn reply() -> impl Strategy<Value = (OpCode, Reply)> {
     let info = (text(), text()).prop_map(|(scheme, user)| ClientInfo { scheme, user });
     prop_oneof![
@@ -171,7 +171,7 @@ proptest! {
         let body = written(|out| request.encode(out));
         let decoded = Request::decode(request.op(), &body);
         prop_assert_eq!(decoded.as_ref(), Ok(&request));
-        // One byte less is too few, or a flag or number less.
+        // Every truncation of the body is an error.
         for end in 0..body.len() {
             prop_assert!(Request::decode(request.op(), &body.slice(..end)).is_err(), "{} of {}", end, body.len());
         }

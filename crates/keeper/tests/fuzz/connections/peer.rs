@@ -1,4 +1,4 @@
-//! One connection, as its client sees it.
+//! The client side of one connection.
 
 use std::hash::Hash;
 
@@ -9,7 +9,7 @@ use keeper::wire::{
     XID_NOTIFICATION, XID_PING,
 };
 
-/// What a frame from the server was.
+/// A decoded frame from the server.
 #[derive(Debug)]
 pub(crate) enum Heard {
     Greeting(ConnectResponse),
@@ -18,7 +18,7 @@ pub(crate) enum Heard {
 }
 
 impl Heard {
-    /// The same for the same kind of news.
+    /// Returns a coverage key that is equal for frames of the same kind.
     pub(crate) fn trace(&self) -> impl Hash {
         let known = |op: i32| OpCode::try_from(op).ok();
         match self {
@@ -31,7 +31,7 @@ impl Heard {
     }
 }
 
-/// What a client is waiting for, and may rely on.
+/// The protocol state of a client.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) conn: ConnId,
@@ -48,17 +48,17 @@ impl Peer {
         Self { conn, greeted: false, asked: None, before: 0 }
     }
 
-    /// A frame is about to be sent to the server.
+    /// Records a frame that is about to be sent to the server.
     pub(crate) fn sends(&mut self, frame: &Bytes) {
         self.asked = RequestHeader::split(frame).ok().filter(|_| self.greeted).map(|(header, _)| header);
     }
 
-    /// Whatever the server had to say about the frame has been said.
+    /// Records that the server has finished handling the frame.
     pub(crate) fn sent(&mut self) {
         self.asked = None;
     }
 
-    /// A frame came from the server, whose last zxid is `zxid`.
+    /// Validates and decodes a frame from the server, whose last zxid is `zxid`.
     pub(crate) fn hears(&mut self, frame: &Bytes, zxid: i64) -> Heard {
         if !self.greeted {
             self.greeted = true;
@@ -67,10 +67,10 @@ impl Peer {
             );
         }
         let (header, body) = ReplyHeader::split(frame).expect("a header");
-        // The xid alone does not tell: a client may choose it for a request.
+        // The xid alone does not identify an event, because a client may use it for a request.
         if header == (ReplyHeader { xid: XID_NOTIFICATION, zxid: -1, err: 0 }) {
             let event = WatchedEvent::decode(&body).expect("an event");
-            // Of any path: who sets a watch again may name one that never was, and is told that it is gone.
+            // The path may be arbitrary: a restored watch on a path that never existed fires a deletion event.
             assert_eq!(event.state, STATE_SYNC_CONNECTED);
             return Heard::Event(event);
         }
@@ -81,7 +81,7 @@ impl Peer {
     }
 }
 
-/// Whether this may be said to that.
+/// Asserts that `header` and `body` are a valid reply to `asked`.
 fn is_reply(asked: RequestHeader, header: ReplyHeader, body: &Bytes, zxid: i64) {
     let op = OpCode::try_from(asked.op);
     let xid = if op == Ok(OpCode::Ping) { XID_PING } else { asked.xid };

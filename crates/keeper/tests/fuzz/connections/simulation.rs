@@ -1,4 +1,4 @@
-//! The core, its clients, and a second state that is told only what is logged.
+//! The core, its clients, and a shadow state that only replays the logged transactions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,28 +14,28 @@ use super::SLOTS;
 use super::peer::{Heard, Peer};
 use crate::hunt::Traces;
 
-/// More than any one call has to say with the bounds below.
+/// Exceeds the output of any single call under the limits below.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
 pub(crate) struct Simulation<'a> {
     core: Core,
-    /// What a server would have that reads the log.
+    /// The state that a server would recover from the log.
     shadow: State,
     now: Now,
     slots: [Option<Peer>; SLOTS],
-    /// Every session there was, with its password.
+    /// Every session opened so far, with its password.
     sessions: Vec<(i64, [u8; 16])>,
     conns: u64,
     xid: i32,
-    /// Everything that was said.
+    /// All output of the core so far.
     said: Vec<u8>,
     traces: &'a mut Traces,
 }
 
-/// How often containers are deleted: a wait of a script may reach the next round, or not.
+/// The interval of container deletion, chosen so that a single wait may or may not reach the next round.
 const CONTAINER_ROUND_MS: u64 = 300;
 
-/// Small enough that inputs run into the bounds.
+/// Returns limits that are small enough for inputs to reach them.
 fn settings() -> Settings {
     Settings {
         tick: Duration::from_millis(100),
@@ -70,7 +70,7 @@ impl<'a> Simulation<'a> {
         self.xid
     }
 
-    /// A new connection in a slot; one that is there is lost.
+    /// Opens a new connection in a slot, dropping the previous one.
     pub(crate) fn open(&mut self, slot: usize) {
         self.lose(slot);
         self.conns += 1;
@@ -86,7 +86,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Makes sure that there is a connection in a slot that is through with the handshake, unless it is refused.
+    /// Ensures that a slot has a connection that has completed its handshake, unless the server rejects it.
     pub(crate) fn connected(&mut self, slot: usize) {
         if self.slots[slot].as_ref().is_none_or(|peer| !peer.greeted) {
             self.connect(slot, 1000);
@@ -133,7 +133,7 @@ impl<'a> Simulation<'a> {
         assert!(due.is_none_or(|due| due > self.now.monotonic), "nothing that was due is left");
     }
 
-    /// The server ends, and starts again from what it has stored, not in the same millisecond.
+    /// Restarts the server from its stored state, at least one millisecond later.
     pub(crate) fn restart(&mut self) {
         self.wait(1);
         let stored = self.stored();
@@ -141,7 +141,7 @@ impl<'a> Simulation<'a> {
         self.core = Core::new(settings(), stored, [4; 32], self.now);
     }
 
-    /// The state out of an image of it, held against the one that was replayed.
+    /// Restores the state from an image, and compares it with the replayed state.
     fn stored(&self) -> State {
         let fingerprint = self.core.state().fingerprint();
         assert_eq!(self.shadow.fingerprint(), fingerprint, "the log tells another story");
@@ -152,10 +152,10 @@ impl<'a> Simulation<'a> {
         stored
     }
 
-    /// All sessions expire, and all containers that are empty then go. Everything that was said comes back.
+    /// Expires all sessions and deletes the containers that become empty. Returns all output.
     pub(crate) fn end(mut self) -> Vec<u8> {
         self.wait(10_000);
-        // Each container takes a step, and perhaps a round of its own: the one above it is empty only then.
+        // Each container takes one step, and possibly its own round, because its parent becomes empty only afterward.
         let mut steps = 4 * self.core.state().counts().znodes;
         while self.core.next_deadline().is_some() && steps > 0 {
             self.wait(CONTAINER_ROUND_MS);
