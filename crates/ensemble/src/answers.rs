@@ -1,4 +1,4 @@
-//! Answers of servers to four-letter words.
+//! Parsers for the responses to ZooKeeper's four-letter-word commands.
 
 use std::time::Duration;
 
@@ -7,44 +7,44 @@ use crate::{Peer, ZooCfg};
 /// The text in a server's version that identifies taskd's keeper.
 pub const KEEPER: &str = "taskd-keeper";
 
-/// Part that a server has in its ensemble.
+/// The role of a server in its ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Mode {
-    /// Leads the ensemble.
+    /// The leader of the ensemble.
     Leader,
-    /// Follows the leader, and votes.
+    /// A voting follower.
     Follower,
-    /// Follows the leader without a vote.
+    /// A non-voting follower.
     Observer,
-    /// Serves without other members.
+    /// A server without other members.
     Standalone,
-    /// Has lost the majority, and answers reads only.
+    /// A server that has lost its quorum and serves only reads.
     ReadOnly,
 }
 
-/// Answer to `srvr`.
+/// The response to `srvr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Srvr {
-    /// The server serves clients.
+    /// The server is serving clients.
     Serves {
         /// Version, such as `3.8.0`.
         version: String,
-        /// Part in the ensemble.
+        /// The server's role in the ensemble.
         mode: Mode,
-        /// Number of the last write; its high half grows with each election.
+        /// The ID of the last transaction. Its upper 32 bits increase with each election.
         zxid: u64,
     },
-    /// The server runs, and waits for a majority of its ensemble.
+    /// The server is running but has no quorum.
     NoQuorum,
-    /// `4lw.commands.whitelist` does not name `srvr`.
+    /// `4lw.commands.whitelist` does not include `srvr`.
     Forbidden,
-    /// The answer is not one of ZooKeeper.
+    /// The response is not from ZooKeeper.
     Foreign,
 }
 
 impl Srvr {
-    /// Reads an answer.
+    /// Parses a response.
     pub fn parse(answer: &str) -> Self {
         if answer.contains("not currently serving requests") {
             return Self::NoQuorum;
@@ -64,19 +64,19 @@ impl Srvr {
     }
 }
 
-/// Answer to `conf`: the configuration with which a server runs. Its files may have changed since.
+/// The response to `conf`: a server's running configuration, which may differ from its current files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conf {
-    /// The server's id; 0 if it stands alone.
+    /// The server's ID; 0 for a standalone server.
     pub id: u8,
     /// `tickTime`.
     pub tick: Duration,
-    /// The members by id. Lines that cannot be read are left out.
+    /// The members by ID. Invalid lines are omitted.
     pub peers: Vec<(u8, Peer)>,
 }
 
 impl Conf {
-    /// Reads an answer. `None` if the server serves nobody, or may not say it.
+    /// Parses a response. Returns `None` if the server is not serving clients or does not permit the command.
     pub fn parse(answer: &str) -> Option<Self> {
         // Each line is a setting, as in the file.
         let conf = ZooCfg::parse(answer);

@@ -1,4 +1,4 @@
-//! Questions to servers: ZooKeeper's four-letter words.
+//! Queries servers with ZooKeeper's four-letter-word commands.
 
 use std::io;
 use std::time::Duration;
@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Upper bound on an answer, in bytes. `mntr` takes about 20 KB.
+/// Upper bound on a response, in bytes. The response to `mntr` is about 20 KB.
 const ANSWER_BYTES_MAX: u64 = 256 * 1024;
 
-/// A question to a server. `4lw.commands.whitelist` says which ones it answers.
+/// A four-letter-word command. A server executes only those in its `4lw.commands.whitelist`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Word {
-    /// Version, mode and number of the last write.
+    /// Reports the version, mode and last transaction ID.
     Srvr,
-    /// Configuration that the server runs with, and its members.
+    /// Reports the running configuration and the members.
     Conf,
-    /// Figures for monitoring.
+    /// Reports monitoring statistics.
     Mntr,
 }
 
@@ -37,7 +37,7 @@ impl Word {
     }
 }
 
-/// Reason why a server gave no answer.
+/// The reason why a server did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     /// The name cannot be resolved on this machine.
@@ -46,21 +46,21 @@ pub enum Silence {
     /// Nothing listens on the port.
     #[error("connection refused")]
     Refused,
-    /// The network has no way to the machine.
+    /// There is no route to the host.
     #[error("no route to host")]
     NoRoute,
-    /// The connection was closed without an answer.
+    /// The connection was closed without a response.
     #[error("connection closed without a response")]
     Closed,
-    /// Nothing came before the deadline.
+    /// The query timed out.
     #[error("timed out")]
     Late,
 }
 
-/// Sends `word` to a server, and returns its answer. Connecting and answering take at most `within` together.
+/// Sends `word` to a server and returns its response. `within` bounds the whole exchange, including the connection.
 ///
 /// # Errors
-/// The server gave no answer. A server that answers with a refusal has answered.
+/// The server did not respond. A response that rejects the command is not an error.
 pub async fn ask(host: &str, port: u16, word: Word, within: Duration) -> Result<String, Silence> {
     let exchange = async {
         let mut answer = Vec::new();
@@ -81,7 +81,7 @@ impl From<io::Error> for Silence {
             io::ErrorKind::ConnectionRefused => Silence::Refused,
             io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => Silence::NoRoute,
             io::ErrorKind::TimedOut => Silence::Late,
-            // Errors of the name resolver have no number of the system.
+            // Name resolution errors have no OS error code.
             _ if error.raw_os_error().is_none() => Silence::UnknownName,
             _ => Silence::Closed,
         }
@@ -100,7 +100,7 @@ mod tests {
     async fn every_question_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        // The kernel accepts the connection, and nobody answers.
+        // The kernel accepts the connection, but nothing responds.
         assert_eq!(ask("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Late));
         drop(listener);
         assert_eq!(ask("127.0.0.1", port, Word::Srvr, WITHIN).await, Err(Silence::Refused));

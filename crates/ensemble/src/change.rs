@@ -1,20 +1,20 @@
-//! Changes of an ensemble's members that keep what it has stored.
+//! Checks that a membership change preserves the ensemble's data.
 
 use crate::Members;
 
-/// Reason why the members of an ensemble that has stored something must not become these in one step.
+/// The reason why an ensemble with stored data cannot change to a member list in one step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeChange {
-    /// A member would get another id, since that follows from its place. Contains a list in which nobody does.
+    /// A member's ID, which is its position in the list, would change. Contains a list that preserves all IDs.
     #[error("existing members must keep their positions in the list: use --members {}", .0.join(","))]
     Moved(Vec<String>),
-    /// A member that stays has an id that the shorter list does not have.
+    /// A remaining member's ID exceeds the length of the new list.
     #[error(
         "existing members must keep their positions in the list, so only the last members can be removed \
          without a replacement"
     )]
     Shifted,
-    /// The machines that are added could agree on an empty state, or those that go on the present one.
+    /// The new machines could form a quorum with an empty state, or too few members remain for a quorum of the current ensemble.
     #[error(
         "cannot change this many members at once, because a quorum could form without the stored data: \
          replace one machine at a time, and wait until each has joined"
@@ -23,19 +23,20 @@ pub enum UnsafeChange {
 }
 
 impl Members {
-    /// Checks that members with these ids and hosts can become this list, machine by machine, without losing what they have stored.
+    /// Checks that the members in `present`, given by ID and host, can change to this list one machine at a time without data
+    /// loss.
     ///
     /// # Errors
-    /// A member would get another id, or no majority is left of those who know what is stored.
+    /// A member's ID would change, or the members that have the data would not form a majority.
     pub fn can_follow(&self, present: &[(u8, String)]) -> Result<(), UnsafeChange> {
         let hosts = self.hosts();
         let place = |host: &String| hosts.iter().position(|other| other == host);
-        // Ids begin with 1.
+        // IDs start at 1.
         let staying: Vec<_> = present
             .iter()
             .filter_map(|(id, host)| Some((usize::from(*id).wrapping_sub(1), place(host)?, host)))
             .collect();
-        // Checked first, because no order of the list would be accepted then.
+        // Checked first, because reordering the list cannot fix this error.
         let majority = |count: usize| count / 2 + 1;
         if staying.len() < majority(present.len()) || hosts.len() - staying.len() >= majority(hosts.len()) {
             return Err(UnsafeChange::TooMany);
@@ -46,7 +47,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns these hosts in an order that leaves those that stay at their ids. `None` if there is none.
+    /// Reorders these hosts so that the remaining members keep their IDs. Returns `None` if that is impossible.
     fn reordered(&self, staying: &[(usize, usize, &String)]) -> Option<Vec<String>> {
         let hosts = self.hosts();
         let mut added = hosts.iter().filter(|host| staying.iter().all(|(_, _, other)| other != host));

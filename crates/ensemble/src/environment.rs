@@ -1,22 +1,22 @@
-//! `environment`: a shell file with the options of Java, which Debian's start script reads.
+//! The `environment` file: a shell script with Java options, sourced by Debian's start script.
 
-/// Variables that shell files set. Debian's start script reads `/etc/zookeeper/conf/environment`, and then
-/// `/etc/default/zookeeper`, which wins.
+/// Variables set by shell files. Debian's start script reads `/etc/zookeeper/conf/environment` and then `/etc/default/zookeeper`,
+/// which takes precedence.
 ///
-/// Understands assignments with quotes, `export`, and variables that were set before; skips everything else. Carriage returns are
-/// left out, although a shell would hand them to Java, which then refuses to start.
+/// Supports quoted assignments, `export` and references to earlier variables, and skips everything else. Carriage returns are
+/// ignored, although a shell would pass them to Java, which then fails to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Environment {
     variables: Vec<(String, String)>,
 }
 
 impl Environment {
-    /// Reads a file's text.
+    /// Parses the contents of a file.
     pub fn parse(text: &str) -> Self {
         Self::default().then(text)
     }
 
-    /// Reads the text of another file after this one, as a shell does that sources both.
+    /// Parses another file on top of these variables, like a shell that sources both.
     #[must_use]
     pub fn then(mut self, text: &str) -> Self {
         let text = text.trim_start_matches('\u{feff}').replace('\r', "");
@@ -41,7 +41,7 @@ impl Environment {
         }
     }
 
-    /// Reads a word of the shell. Returns it without its quotes, and the text behind it.
+    /// Parses one shell word. Returns it unquoted, with the remaining text.
     fn word<'a>(&self, text: &'a str) -> (String, &'a str) {
         let mut word = String::new();
         let mut quote = None;
@@ -67,7 +67,7 @@ impl Environment {
                         name.push(c);
                     }
                     if braces {
-                        // Also skips what `${NAME:-default}` says.
+                        // Also skips the default in `${NAME:-default}`.
                         while chars.next_if(|(_, c)| *c != '}').is_some() {}
                         chars.next();
                     }
@@ -84,10 +84,10 @@ impl Environment {
         self.variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns the largest heap that Java may use (`-Xmx` in `JAVA_OPTS`), in bytes. `None` if nothing limits it: Java then takes a
+    /// Returns Java's maximum heap size (`-Xmx` in `JAVA_OPTS`), in bytes. `None` if no limit is set, in which case Java uses a
     /// quarter of the machine's memory.
     pub fn heap_bytes(&self) -> Option<u64> {
-        // Java heeds the last one.
+        // Java uses the last occurrence.
         let size = self
             .get("JAVA_OPTS")?
             .split_whitespace()
@@ -105,7 +105,7 @@ impl Environment {
         digits.parse::<u64>().ok()?.checked_mul(1 << shift)
     }
 
-    /// Changes the text of a file so that Java's heap may have `heap_mib`, and leaves the rest as it is.
+    /// Returns `text` with Java's maximum heap size set to `heap_mib`, preserving everything else.
     pub fn with_heap(text: &str, heap_mib: u64) -> String {
         let bytes = heap_mib << 20;
         let text = text.trim_start_matches('\u{feff}').replace('\r', "");
@@ -115,7 +115,7 @@ impl Environment {
         if let Some((before, behind)) = text.rsplit_once("-Xmx") {
             let end = behind.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(behind.len());
             let changed = format!("{before}-Xmx{heap_mib}m{}", &behind[end..]);
-            // The last one may stand in a comment.
+            // The last occurrence may be in a comment.
             if Self::parse(&changed).heap_bytes() == Some(bytes) {
                 return changed;
             }

@@ -1,16 +1,16 @@
-//! Configuration of ZooKeeper's servers as Debian packages them: what taskd needs of them, their files, and what they say
-//! about themselves.
+//! Configuration of ZooKeeper servers as packaged by Debian: the settings that taskd requires, the servers' files, and their
+//! status reports.
 //!
 //! ```text
-//!  Members, Plan ──▶ plan.settings() ──▶ ZooCfg      zoo.cfg       ZooKeeper's settings
-//!                                  └──▶ Environment  environment   a shell file with Java's options
-//!                                       myid                       which member this server is
+//!  Members, Plan ──▶ plan.zoo_cfg() ─────▶ ZooCfg       zoo.cfg       ZooKeeper's settings
+//!                ├─▶ plan.environment() ─▶ Environment  environment   a shell file with Java's options
+//!                └─▶ plan.myid()                        myid          this server's ID
 //!
 //!  ask(server, Word::Srvr) ──▶ Srvr ──┐
-//!  ask(server, Word::Conf) ──▶ Conf ──┴─▶ Standing   does a quorum stand, and what is missing?
+//!  ask(server, Word::Conf) ──▶ Conf ──┴─▶ Standing   quorum status and problems
 //! ```
 //!
-//! Reading, writing and judging have no IO. Only [`ask`] talks to servers, and ends by its deadline.
+//! Parsing, generation and evaluation perform no I/O. Only [`ask`] connects to servers, and it returns by its deadline.
 
 mod members;
 pub use members::{InvalidMembers, Members, PEERS_MAX};

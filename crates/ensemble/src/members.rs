@@ -1,17 +1,17 @@
-//! Members of an ensemble, as people name them on a command line.
+//! The member list of an ensemble, as given on the command line.
 
 use std::net::IpAddr;
 
 use crate::Ports;
 
-/// Largest number of members. Each write waits for a majority of them, so that more make an ensemble slower, not safer.
+/// Maximum number of members. Each write waits for a majority, so more members make an ensemble slower, not safer.
 pub const PEERS_MAX: usize = 7;
 
-/// Host names or IP addresses of an ensemble's members, without ports. The first one has the id 1.
+/// Host names or IP addresses of an ensemble's members, without ports. The first one has ID 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members(Vec<String>);
 
-/// Reason why a list names no ensemble that could survive the loss of a machine.
+/// The reason why a list does not describe an ensemble that can survive the loss of a machine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMembers {
     /// The list is empty.
@@ -35,23 +35,23 @@ pub enum InvalidMembers {
          machines need only `coordination.hosts`, not a ZooKeeper server"
     )]
     Many(usize),
-    /// A machine is named twice.
+    /// A machine is listed twice.
     #[error("{0} is listed twice: each member must be a separate machine")]
     Twice(String),
     /// An entry is neither a host name nor an IP address.
     #[error("invalid member {0:?}: expected a host name or an IP address without a port, such as 10.0.0.1")]
     Name(String),
-    /// An entry is an address that means another machine on each machine.
+    /// An entry is a loopback or wildcard address, which refers to a different host on each machine.
     #[error("{0} is a loopback or wildcard address: use an address that the other machines can reach")]
     Loopback(String),
 }
 
 impl Members {
-    /// Reads a list with commas or blanks between the members.
+    /// Parses a list of members separated by commas, semicolons or whitespace.
     ///
     /// # Errors
-    /// The list names no ensemble of three to seven machines, or a loopback address beside others. Loopback addresses alone are servers
-    /// of one machine, for a try: see [`are_here`](Self::are_here).
+    /// The list does not name three to seven distinct machines, or mixes loopback addresses with others. A list of only loopback
+    /// addresses describes a trial ensemble on one machine; see [`are_here`](Self::are_here).
     pub fn parse(text: &str) -> Result<Self, InvalidMembers> {
         let mut members: Vec<String> = Vec::new();
         for entry in
@@ -76,17 +76,17 @@ impl Members {
         }
     }
 
-    /// Returns the members in the order of their ids.
+    /// Returns the members in the order of their IDs.
     pub fn hosts(&self) -> &[String] {
         &self.0
     }
 
-    /// True if the members have loopback addresses, which only servers of one machine can reach.
+    /// Returns whether all members have loopback addresses, and therefore run on one machine.
     pub fn are_here(&self) -> bool {
         self.0.iter().all(|member| is_loopback(member))
     }
 
-    /// True if `hosts` are the same machines in another order, so that the ids would differ.
+    /// Returns whether `hosts` lists the same machines in a different order, which would change their IDs.
     pub fn is_reordered(&self, hosts: &[String]) -> bool {
         let sorted = |hosts: &[String]| {
             let mut hosts = hosts.to_vec();
@@ -96,7 +96,7 @@ impl Members {
         self.0 != hosts && sorted(&self.0) == sorted(hosts)
     }
 
-    /// Returns a note on an even number of members, which survives no more losses than one member less.
+    /// Returns a warning if the number of members is even, which tolerates no more failures than one member fewer.
     pub fn odd_note(&self) -> Option<String> {
         let count = self.0.len();
         (count.is_multiple_of(2)).then(|| {
@@ -107,14 +107,14 @@ impl Members {
         })
     }
 
-    /// Returns the command that makes a machine one of the members, as root types it. It is the same on every machine.
+    /// Returns the `sudo` command that sets up a machine as a member. The command is the same on every machine.
     pub fn setup_line(&self, ports: Ports) -> String {
         let line = format!("sudo taskd coordination setup --members {}", self.0.join(","));
         let Ports { client, quorum, election } = ports;
         if ports == Ports::default() { line } else { format!("{line} --ports {client},{quorum},{election}") }
     }
 
-    /// Returns the connect string for `coordination.hosts`. The port is left out if it is ZooKeeper's own.
+    /// Returns the connect string for `coordination.hosts`. The port is omitted if it is ZooKeeper's default.
     pub fn connect_string(&self, client_port: u16) -> String {
         let server = |host: &String| match (host.contains(':'), client_port) {
             (true, 2181) => format!("[{host}]"),
@@ -130,7 +130,7 @@ fn is_loopback(member: &str) -> bool {
     member.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Returns a member in its normal form: names in lower case, IPv6 addresses without brackets.
+/// Normalizes a member: lowercases names and removes the brackets from IPv6 addresses.
 fn host(entry: &str) -> Result<String, InvalidMembers> {
     let bare = entry.strip_prefix('[').and_then(|entry| entry.strip_suffix(']')).unwrap_or(entry);
     if let Ok(address) = bare.parse::<IpAddr>() {
@@ -144,7 +144,7 @@ fn host(entry: &str) -> Result<String, InvalidMembers> {
         (1..=63).contains(&label.len())
             && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
     };
-    // What has only digits was meant as an IP address.
+    // An entry without letters is a malformed IP address, not a name.
     let is_name =
         name.len() <= 253 && name.split('.').all(fits) && name.chars().any(|c| c.is_ascii_alphabetic());
     match name.as_str() {

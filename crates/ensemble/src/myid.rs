@@ -1,14 +1,14 @@
-//! `myid`: the number of a server in its ensemble.
+//! The `myid` file, which contains a server's ID in its ensemble.
 
 /// Error for a `myid` without a number from 1 to 255.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid server ID {0:?}: expected a number from 1 to 255")]
 pub struct InvalidId(pub String);
 
-/// Reads the text of a `myid` file.
+/// Parses the contents of a `myid` file.
 ///
 /// # Errors
-/// The text is no number from 1 to 255, as in the file that the package delivers.
+/// The text is not a number from 1 to 255, as is the case for the placeholder file that the package installs.
 pub fn parse_id(text: &str) -> Result<u8, InvalidId> {
     let id = text.trim_start_matches('\u{feff}').trim();
     id.parse().ok().filter(|id| *id > 0).ok_or_else(|| InvalidId(id.chars().take(80).collect()))

@@ -1,4 +1,4 @@
-//! Whether a quorum stands, judged by what the members say.
+//! Evaluates an ensemble's quorum and problems from its members' responses.
 
 use std::time::Duration;
 
@@ -9,28 +9,28 @@ use crate::{Conf, Members, Mode, Peer, Ports, Silence, Srvr, Word, ask};
 /// Options without which the setup command does not change a server that is in use.
 const OVERWRITE: &str = "--replace --restart";
 
-/// Answers of one member.
+/// The responses of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Answer to `srvr`.
+    /// The response to `srvr`.
     pub srvr: Result<Srvr, Silence>,
-    /// Answer to `conf`, from members that serve and may say it.
+    /// The response to `conf`, if the member is serving and permits the command.
     pub conf: Option<Conf>,
 }
 
 /// State of an ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Index of the member that leads. `None` if no majority serves.
+    /// Index of the leader. `None` unless there is exactly one, and a majority of the members is serving.
     pub leader: Option<usize>,
-    /// Number of members that serve in the ensemble.
+    /// Number of members that are serving as leader or follower.
     pub serving: usize,
-    /// What is missing or wrong, and what to do about it, each as a sentence without its full stop.
+    /// The problems and their hints, each as a sentence without its final period.
     pub problems: Vec<String>,
 }
 
 impl Standing {
-    /// True if a quorum stands, and nothing is missing.
+    /// Returns whether the ensemble has a quorum and no problems.
     pub fn is_whole(&self) -> bool {
         self.leader.is_some() && self.problems.is_empty()
     }
@@ -41,7 +41,7 @@ impl Standing {
     }
 }
 
-/// Asks all members at the same time. Each may take `within` for each of two questions.
+/// Queries all members concurrently. `within` bounds each of the two queries to a member.
 pub async fn look(members: &Members, ports: Ports, within: Duration) -> Vec<Answer> {
     let port = ports.client;
     join_all(members.hosts().iter().map(|host| async move {
@@ -55,8 +55,7 @@ pub async fn look(members: &Members, ports: Ports, within: Duration) -> Vec<Answ
     .await
 }
 
-/// Judges the answers of `members`, which stand in the same order. `line` is the command that makes a machine one of them, for the
-/// remedies.
+/// Evaluates the `answers` of `members`, which are in the same order. `line` is the setup command to suggest in hints.
 pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) -> Standing {
     let hosts = members.hosts();
     let mode = |answer: &Answer| match &answer.srvr {
@@ -131,12 +130,12 @@ fn conflict(members: &Members, host: &str, answer: &Answer) -> Option<String> {
     Some(format!("{host} belongs to the ensemble {}; {error}", theirs.join(",")))
 }
 
-/// Names what is wrong with a member's answer to `srvr`.
+/// Describes the problem in a member's response to `srvr`, if any.
 fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<String> {
     let port = ports.client;
     Some(match &answer.srvr {
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. } | Srvr::NoQuorum) => return None,
-        // Nothing was ever written to the server that the package starts.
+        // A zxid of 0 means no stored data, as on the server that the package starts.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => {
             format!("{host} is a standalone server. On that machine, run: {line}")
         }
@@ -170,7 +169,7 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Stri
     })
 }
 
-/// Says how the members that a server runs with differ from `hosts`, among which it is number `index`.
+/// Describes how a server's running member list or ID differs from `hosts`, in which it is at `index`.
 fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Option<String> {
     let host = &hosts[index];
     if conf.peers.is_empty() {
@@ -188,7 +187,7 @@ fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Opt
     Some(format!("{host} {difference}. On that machine, run: {line} {OVERWRITE}"))
 }
 
-/// True for versions before 3.6.
+/// Returns whether `version` is older than 3.6.
 fn is_old(version: &str) -> bool {
     let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
     matches!((numbers.next(), numbers.next()), (Some(major), Some(minor)) if (major, minor) < (3, 6))

@@ -1,21 +1,21 @@
-//! `zoo.cfg`: a file of Java's properties.
+//! The `zoo.cfg` file, in Java's properties format.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A `zoo.cfg` whose comments, order and unknown settings survive a change.
+/// A `zoo.cfg` that preserves comments, order and unknown settings when it is edited.
 ///
-/// The format is that of Java's `Properties`: `=`, `:` or a blank ends a name, `#` and `!` begin a comment line, a backslash
-/// at the end of a line continues it, and of two lines with the same name the last one counts.
+/// The format is that of Java's `Properties`: `=`, `:` or whitespace ends a name, `#` and `!` begin a comment line, a trailing
+/// backslash continues a line, and the last of several lines with the same name takes effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ZooCfg {
     entries: Vec<Entry>,
 }
 
-/// One or more lines of the file that belong together.
+/// One logical line of the file, including its continuation lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
-    /// The lines as written, without the last line's end.
+    /// The lines as written, without the final line terminator.
     text: String,
     /// Number of the first line, from 1.
     line: usize,
@@ -24,7 +24,7 @@ struct Entry {
 }
 
 impl ZooCfg {
-    /// Reads a file's text. Every text is a valid file: whether ZooKeeper accepts the values is another question.
+    /// Parses the contents of a file. Never fails, and does not check whether ZooKeeper accepts the values.
     pub fn parse(text: &str) -> Self {
         let mut entries = Vec::new();
         let mut lines = text.trim_start_matches('\u{feff}').lines().enumerate();
@@ -46,17 +46,17 @@ impl ZooCfg {
         Self { entries }
     }
 
-    /// Returns the value of a setting, without blanks around it, as ZooKeeper reads it.
+    /// Returns the value of a setting, without surrounding whitespace, as ZooKeeper reads it.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.settings().filter(|(_, found, _)| *found == name).last().map(|(_, _, value)| value)
     }
 
-    /// Returns a setting's value as a number. `None` if it is missing or no number.
+    /// Returns a setting's value as a number. `None` if it is missing or not a number.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }
 
-    /// Returns all settings in the order of the file: number of the line, name and value.
+    /// Returns the line number, name and value of each setting, in file order.
     pub fn settings(&self) -> impl Iterator<Item = (usize, &str, &str)> {
         self.entries.iter().filter_map(|entry| {
             let (name, value) = entry.setting.as_ref()?;
@@ -64,8 +64,8 @@ impl ZooCfg {
         })
     }
 
-    /// Returns the members of the ensemble (`server.N=…`) by id, each with its number or the reason why it cannot be read. Empty for
-    /// a server that stands alone, and where `dynamicConfigFile` names another file for them.
+    /// Returns the members of the ensemble (`server.N=…`) sorted by ID, with an error for each invalid line. Empty for a
+    /// standalone server, and if the members are in a `dynamicConfigFile`.
     pub fn peers(&self) -> Vec<Result<(u8, Peer), InvalidPeer>> {
         let mut peers: Vec<(&str, &str)> = Vec::new();
         for (_, name, value) in self.settings() {
@@ -84,8 +84,8 @@ impl ZooCfg {
         peers
     }
 
-    /// Gives a setting this value: in its last line, or in a line at the end. Earlier lines with the same name go, since they did not
-    /// count.
+    /// Sets a value by replacing the setting's last line or appending a new one. Removes earlier lines with the same name, which
+    /// had no effect.
     pub fn set(&mut self, name: &str, value: &str) {
         if self.get(name) == Some(value) {
             return;
@@ -108,12 +108,12 @@ impl ZooCfg {
         }
     }
 
-    /// Takes a setting out.
+    /// Removes a setting.
     pub fn remove(&mut self, name: &str) {
         self.entries.retain(|entry| entry.setting.as_ref().is_none_or(|(found, _)| found != name));
     }
 
-    /// Adds a comment at the end, a line of the file for each of its own.
+    /// Appends a comment, with one comment line for each line of `text`.
     pub fn comment(&mut self, text: &str) {
         for line in text.lines() {
             let text = if line.is_empty() { String::new() } else { format!("# {line}") };
@@ -123,14 +123,14 @@ impl ZooCfg {
     }
 }
 
-/// Writes the file, each line with its end.
+/// Writes the file, with a newline after each line.
 impl fmt::Display for ZooCfg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.entries.iter().try_for_each(|entry| writeln!(f, "{}", entry.text))
     }
 }
 
-/// True if the next line belongs to this one: it ends with an odd number of backslashes.
+/// Returns whether `line` continues on the next line, because it ends with an odd number of backslashes.
 fn continues(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
@@ -149,7 +149,7 @@ fn split(line: &str) -> (String, String) {
     (unescaped(name), unescaped(value).trim().to_owned())
 }
 
-/// Resolves backslashes as Java does, except `\u`, which no setting of ZooKeeper needs.
+/// Resolves backslash escapes as Java does, except `\u`, which no ZooKeeper setting needs.
 fn unescaped(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut chars = text.chars();
@@ -168,10 +168,10 @@ fn unescaped(text: &str) -> String {
     plain
 }
 
-/// A member of an ensemble as `server.N=` names it: `HOST:QUORUM_PORT:ELECTION_PORT[:ROLE][;CLIENT_PORT]`.
+/// A member of an ensemble as defined by `server.N=`: `HOST:QUORUM_PORT:ELECTION_PORT[:ROLE][;CLIENT_PORT]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Host name or IP address, without brackets. Of several addresses (`a:2888:3888|b:2888:3888`) the first.
+    /// Host name or IP address, without brackets. The first one if there are several (`a:2888:3888|b:2888:3888`).
     pub host: String,
     /// Port on which the leader serves the others.
     pub quorum_port: u16,
@@ -190,7 +190,7 @@ impl Peer {
     }
 }
 
-/// Error for a `server.N=` line that cannot be read.
+/// Error for an invalid `server.N=` line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid member {0:?}: expected server.NUMBER=HOST:2888:3888")]
 pub struct InvalidPeer(pub String);
@@ -206,7 +206,7 @@ impl FromStr for Peer {
                 Some(first) => first.split_once("]:")?,
                 None => first.split_once(':')?,
             };
-            // The role stands behind the last address.
+            // The role follows the last address.
             let role = addresses.rsplit(':').next().map(str::trim);
             let mut ports = rest.split(':');
             let peer = Self {
