@@ -1,11 +1,11 @@
-//! TLS to ZooKeeper. The ZooKeeper client cannot use renewed certificates, so it connects to loopback ports of this process, which
-//! forward its connections over TLS.
+//! TLS to ZooKeeper. The ZooKeeper client cannot use renewed certificates, so it connects to loopback ports of this process,
+//! which forward its connections over TLS.
 //!
 //! ```text
 //!  ZooKeeper client ──TCP──► 127.0.0.1:PORT, one for each server ──TLS──► the server's secure port
 //! ```
 //!
-//! **Invariant:** only connections of root and of this process's user are forwarded, because they use the node's certificate.
+//! **Invariant:** only connections from root and from this process's user are forwarded, because they use the node's certificate.
 //!
 //! **Invariant:** the tunnel has its own thread, like the client, so that neither waits for the rest of the node.
 //!
@@ -31,29 +31,29 @@ use tokio_util::sync::CancellationToken;
 /// Log target of this crate, as operators name it in `log.level`.
 const LOG_TARGET: &str = "node::tunnel";
 
-/// Time for reaching a server, encryption included.
+/// Timeout for connecting to a server, including the TLS handshake.
 const REACH_WITHIN: Duration = Duration::from_secs(2);
 
 /// Upper bound on open connections to each server. A node has three.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Shortest time between two warnings about the connections to a server.
+/// Minimum interval between warnings about the connections to one server.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// Pause after a connection could not be accepted.
+/// Delay after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Local ports that forward connections to the servers of a ZooKeeper ensemble over TLS. Dropping the tunnel closes them.
 #[derive(Debug)]
 pub struct Tunnel {
-    /// Each server with the address at which this process can reach it.
+    /// Each server with the loopback address that forwards to it.
     ways: Vec<(Server, SocketAddr)>,
     ending: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Tunnel {
-    /// Opens a tunnel for a program that does not run a node. Returns `None` unless `coordination.tls` is set.
+    /// Opens a tunnel for a process that does not run a node. Returns `None` unless `coordination.tls` is set.
     ///
     /// # Errors
     /// Fails if the certificate is invalid, or if a thread or a port cannot be allocated.
@@ -62,10 +62,10 @@ impl Tunnel {
         open(config, credentials.map(Tls::new).unwrap_or_default()).await
     }
 
-    /// Opens a way to each of `hosts`, with the certificates of `tls`.
+    /// Opens a forwarding port for each of `hosts`, using the certificates of `tls`.
     ///
     /// # Errors
-    /// The system has no thread or no port left.
+    /// Fails if a thread or a port cannot be allocated.
     async fn open(hosts: &Hosts, tls: Tls) -> io::Result<Self> {
         let (servers, ending) = (hosts.servers.clone(), CancellationToken::new());
         let (opened, known) = oneshot::channel();
@@ -91,16 +91,16 @@ impl Drop for Tunnel {
     fn drop(&mut self) {
         self.ending.cancel();
         if let Some(thread) = self.thread.take() {
-            // It has nothing to wait for, and has logged why it ended if it did before.
+            // The thread exits promptly after the cancellation. If it failed earlier, it has already logged the reason.
             let _ = thread.join();
         }
     }
 }
 
-/// Opens the ways that a configuration asks for, with the certificates of `tls`. `None` if it asks for none.
+/// Opens a tunnel that uses the certificates of `tls`. Returns `None` unless `coordination.tls` is set.
 ///
 /// # Errors
-/// The system has no thread or no port left.
+/// Fails if the server list is invalid, or if a thread or a port cannot be allocated.
 pub async fn open(config: &Config, tls: Tls) -> Result<Option<Tunnel>, Problem> {
     if !config.coordination.tls {
         return Ok(None);
@@ -112,7 +112,7 @@ pub async fn open(config: &Config, tls: Tls) -> Result<Option<Tunnel>, Problem> 
     opened.map(Some).map_err(|error| failed(format!("cannot open the TLS tunnel to ZooKeeper: {error}")))
 }
 
-/// Returns each address of [`Tunnel::hosts`] with the server that is reached there.
+/// Returns each address of [`Tunnel::hosts`] with the server that it forwards to.
 pub fn routes(tunnel: &Tunnel) -> Vec<(String, String)> {
     tunnel.ways.iter().map(|(server, near)| (near.to_string(), server.to_string())).collect()
 }
@@ -144,7 +144,7 @@ async fn serve(
     while accepting.join_next().await.is_some() {}
 }
 
-/// Passes the connections of one port on to `server`.
+/// Forwards the connections of one port to `server`.
 async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let own_user = access::own_user();
@@ -163,7 +163,7 @@ async fn accept(server: Server, mut port: Box<dyn Acceptor>, tls: Tls) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        // Others could use this node's certificate for what they do there.
+        // Check the connecting user, because other users could otherwise act with this node's certificate.
         let Origin::Tcp { local, remote, inode } = origin else { continue };
         let opener = access::opener(local, remote, inode);
         let is_ours = matches!(opener, Ok(Opener::User(user)) if user == 0 || Some(user) == own_user);
