@@ -41,15 +41,15 @@ use crate::worker::{
 use crate::{ClusterId, Incarnation, NodeId, TaskId};
 
 declare_api! {
-    /// Submits tasks. Each task is accepted and stored durably, or refused, independently of the rest. The answers have the order
-    /// of `tasks`.
+    /// Submits tasks. Each task is either stored durably or rejected, independently of the rest. The results are in the order of
+    /// `tasks`.
     ///
-    /// The client generates the task ids and reuses them when it retries, so a task that exists already is reported as
+    /// The client generates the task IDs and reuses them when it retries, so a task that already exists is reported as
     /// [`Submitted::Existing`] and never duplicated. While there is no leader, the call waits until its deadline.
     #[rpc(Submit, need = Submit, audit = describe::submission(tasks))]
     async fn submit(via: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError>;
 
-    /// Returns one task, found by its id or by a unique prefix of the id (at least 4 digits).
+    /// Returns the task with this ID or unique ID prefix (at least 4 digits).
     #[rpc(Show, need = ReadOwn, audit = None, denied = on([id]))]
     async fn show(via: Via, id: String) -> Result<TaskView, ApiError>;
 
@@ -57,28 +57,28 @@ declare_api! {
     #[rpc(List, need = ReadJobs, audit = None)]
     async fn list(via: Via, filter: ListFilter) -> Result<TaskPage, ApiError>;
 
-    /// Explains why a task is in its present state, and what would change that.
+    /// Explains why a task is in its current state, and what would change that.
     #[rpc(Why, need = ReadOwn, audit = None, denied = on([id]))]
     async fn why(via: Via, id: String) -> Result<Why, ApiError>;
 
-    /// Requests the cancellation of a task and returns the task's present state. The state `cancelled` means that its processes
-    /// are gone.
+    /// Requests the cancellation of a task and returns its current state. The state `cancelled` means that its processes have
+    /// exited.
     #[rpc(Cancel, need = OwnTask, audit = on([id]))]
     async fn cancel(via: Via, id: String) -> Result<TaskView, ApiError>;
 
-    /// Queues a task again that ended without success, with a fresh budget of attempts. Fails with
+    /// Requeues a task that finished unsuccessfully, with a fresh budget of attempts. Fails with
     /// [`ApiErrorCode::UnmetDependency`] if one of its dependencies has finished with a result that does not allow it to run.
     #[rpc(Retry, need = OwnTask, audit = on([id]))]
     async fn retry(via: Via, id: String) -> Result<TaskView, ApiError>;
 
-    /// Queues a task again that ended without success, and restores the tasks that were cancelled because they depended on it,
-    /// directly or indirectly. Returns the ids of all these tasks, beginning with the given one.
+    /// Requeues a task that finished unsuccessfully, and restores the tasks that were cancelled because they depended on it,
+    /// directly or indirectly. Returns the IDs of all these tasks, beginning with the given one.
     #[rpc(RetryWithDependents, need = OwnTask, audit = on([id]))]
     async fn retry_with_dependents(via: Via, id: String) -> Result<Vec<TaskId>, ApiError>;
 
     /// Retries a task even if its dependencies have finished with results that do not allow it to run. The task still waits for
-    /// unfinished dependencies. Returns the task's id, followed by those of the restored dependents if `with_dependents` is set.
-    /// Releases before 0.3.0 do not know this call and close the connection.
+    /// unfinished dependencies. Returns the task's ID, followed by those of the restored dependents if `with_dependents` is set.
+    /// Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(RetryIgnoringDependencies, need = OwnTask, audit = on([id]))]
     async fn retry_ignoring_dependencies(
         via: Via,
@@ -92,16 +92,16 @@ declare_api! {
     #[rpc(Restricted, need = Operate, audit = audited(&crate::permit::request(*via, Action::clone(action))))]
     async fn restricted(via: Via, permit: Permit, action: Box<Action>) -> Result<Box<ApiResponse>, ApiError>;
 
-    /// Waits until one of the tasks has ended or has a higher revision than the given one, but at most for `patience_ms`. Returns
-    /// all of the tasks, without payloads. If they do not all fit into one frame, changed tasks come first; call again with the
-    /// revisions that were returned. To wait only for the end of a task, pass the revision `u64::MAX`.
+    /// Waits up to `patience_ms` until one of the tasks has finished or has a higher revision than the given one. Returns all of
+    /// the tasks, without payloads. If they do not all fit into one frame, changed tasks come first; call again with the returned
+    /// revisions. To wait only for a task to finish, pass the revision `u64::MAX`.
     ///
-    /// The call protects the tasks from retention for a while. A task that is already purged is returned with its final state only:
-    /// see [`TaskView::is_purged`].
+    /// The call temporarily protects the tasks from being purged. A task that is already purged is returned with its final state
+    /// only: see [`TaskView::is_purged`].
     #[rpc(Watch, need = ReadOwn, audit = None, denied = on(tasks.iter().take(TASKS_MAX).map(|(id, _)| id)))]
     async fn watch(via: Via, tasks: Vec<(TaskId, u64)>, patience_ms: u64) -> Result<Vec<TaskView>, ApiError>;
 
-    /// Adds, changes, triggers or removes a schedule. Safe to retry if the client sends the same ids again.
+    /// Adds, changes, triggers or removes a schedule. Repeating the call with the same IDs is safe.
     #[rpc(ScheduleOrder, need = OwnSchedule, audit = describe::schedule_order(order))]
     async fn schedule_order(via: Via, order: ScheduleOrder) -> Result<ScheduleDone, ApiError>;
 
@@ -128,12 +128,12 @@ declare_api! {
         bytes_max: u32,
     ) -> Result<OutputChunk, ApiError>;
 
-    /// Returns the cluster's status as this node sees it. A leader adds what only it knows, such as the number of tasks; without
-    /// a leader, those fields are empty.
+    /// Returns this node's view of the cluster's status. Fields that only the leader can provide, such as the number of tasks,
+    /// are empty if there is no leader.
     #[rpc(Status, need = Read, audit = None)]
     async fn status(via: Via) -> Result<ClusterStatus, ApiError>;
 
-    /// Asks the leader to hand leadership over, to node `to` if given. Returns the new leader.
+    /// Requests a leadership handover, to node `to` if given. Returns the new leader.
     #[rpc(Handover, need = Operate, audit = on(to))]
     async fn handover(via: Via, to: Option<NodeId>) -> Result<NodeId, ApiError>;
 
@@ -145,11 +145,11 @@ declare_api! {
     #[rpc(Vips, need = Read, audit = None)]
     async fn vips(via: Via) -> Result<VipPage, ApiError>;
 
-    /// Explains why a virtual IP service is in its present state, and what would change that. Works without a leader.
+    /// Explains why a virtual IP service is in its current state, and what would change that. Works without a leader.
     #[rpc(VipWhy, need = Read, audit = None, denied = on([service]))]
     async fn vip_why(via: Via, service: ServiceName) -> Result<VipWhy, ApiError>;
 
-    /// Executes an operator's order about virtual IPs and describes the result in a sentence. The leader executes moves and
+    /// Executes an operator's command for virtual IPs and describes the result in a sentence. The leader executes moves and
     /// releases; any node can drain a node, even without a leader, as long as it has a session with the coordination service.
     #[rpc(VipOrder, need = Operate, audit = describe::vip_order(order))]
     async fn vip_order(via: Via, order: VipOrder) -> Result<String, ApiError>;
@@ -168,67 +168,67 @@ declare_api! {
     #[rpc(ConfigApply, need = Operate, audit = describe::config(text))]
     async fn config_apply(via: Via, text: String, expected: Option<u64>) -> Result<Applied, ApiError>;
 
-    /// Executes an operator's order to drain a node, to pause the cluster, or to change a quota. Repeating an order is safe.
+    /// Executes an operator's command to drain a node, pause the cluster or change a quota. Repeating the call is safe.
     #[rpc(Operate, need = Operate, audit = describe::operate_order(order))]
     async fn operate(via: Via, order: OperateOrder) -> Result<OperateDone, ApiError>;
 
-    /// Returns the settings made by operators, and every node as the leader sees it.
+    /// Returns the drain, pause and quota settings, and the leader's view of every node.
     #[rpc(Operations, need = Read, audit = None)]
     async fn operations(via: Via) -> Result<Operations, ApiError>;
 
     /// Raises the cluster's [level](crate::level) to the highest one that every member supports; nodes of older releases cannot
-    /// join afterwards. Fails with [`ApiErrorKind::Conflict`] while a member does not support a higher level. Works without a
-    /// leader, and repeating the call is safe. Releases before 0.2.0 do not know this call and close the connection.
+    /// join afterward. Fails with [`ApiErrorKind::Conflict`] while a member does not support a higher level. Works without a
+    /// leader, and repeating the call is safe. Releases before 0.2.0 do not support this call and close the connection.
     #[rpc(FinishUpgrade, need = Operate, audit = describe::finish_upgrade(&order.without))]
     async fn finish_upgrade(via: Via, order: FinishUpgrade) -> Result<UpgradeFinished, ApiError>;
 
     /// Accepts the loss of data after the coordination service was rolled back to an older state. The nodes then wait until all
-    /// earlier attempts have ended, and elect a leader with a higher epoch. Works without a leader, and repeating the call is
-    /// safe. Releases before 0.3.0 do not know this call and close the connection.
+    /// earlier attempts have terminated, and elect a leader with a higher epoch. Works without a leader, and repeating the call
+    /// is safe. Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(AcceptRollback, need = Operate, audit = detail(request.ignore_tolerance.then(|| "--ignore-tolerance".to_owned())))]
     async fn accept_rollback(via: Via, request: AcceptRollback) -> Result<RollbackAccepted, ApiError>;
 
     /// Removes an absent node from the cluster's records. Fails with [`ApiErrorKind::NotFound`] if no absent node has this name,
-    /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not know this call and close the
+    /// and with [`ApiErrorKind::Conflict`] if the node is a member. Releases before 0.2.0 do not support this call and close the
     /// connection.
     #[rpc(ForgetNode, need = Operate, audit = on([node]))]
     async fn forget_node(via: Via, node: NodeId) -> Result<(), ApiError>;
 
-    /// Gives up all unfinished attempts on a node without waiting for its fence. The caller guarantees that nothing runs there,
+    /// Abandons all unfinished attempts on a node without waiting for its fence. The caller guarantees that nothing runs there,
     /// for example because the machine is powered off. Fails with [`ApiErrorKind::Conflict`] while the node is a member or sends
     /// heartbeats, unless it has attempts with a disconnect tolerance that the running node has no record of; only those are then
-    /// released. Repeating the call is safe. Releases before 0.3.0 do not know this call and close the connection.
+    /// released. Repeating the call is safe. Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(ReleaseNode, need = Operate, audit = on([node]))]
     async fn release_node(via: Via, node: NodeId) -> Result<NodeReleased, ApiError>;
 
-    /// Returns the incarnation of the node that answers, an id that changes with every restart. Releases before 0.2.0 do not know
+    /// Returns the responding node's incarnation, an ID that changes with every restart. Releases before 0.2.0 do not support
     /// this call and close the connection.
     #[rpc(Incarnation, need = Read, audit = None)]
     async fn incarnation(via: Via) -> Result<Incarnation, ApiError>;
 
-    /// Returns entries of the audit logs of all members, newest first; with [`Via::Peer`], only those of the node that answers.
-    /// Works without a leader. Releases before 0.2.0 do not know this call and close the connection.
+    /// Returns entries of the audit logs of all members, newest first; with [`Via::Peer`], only those of the responding node.
+    /// Works without a leader. Releases before 0.2.0 do not support this call and close the connection.
     #[rpc(Audit, need = Operate, audit = None)]
     async fn audit(via: Via, filter: AuditFilter) -> Result<AuditPage, ApiError>;
 
-    /// Returns the changes after the one with the id `after`, or the newest ones that the leader remembers. If there are none yet,
-    /// waits for the next one, but at most for `patience_ms`. Releases before 0.2.0 do not know this call and close the connection.
+    /// Returns the changes after the one with the ID `after`, or the newest ones that the leader retains. If there are none yet,
+    /// waits up to `patience_ms` for the next one. Releases before 0.2.0 do not support this call and close the connection.
     #[rpc(Changes, need = Read, audit = None)]
     async fn changes(via: Via, after: Option<String>, patience_ms: u64) -> Result<Changes, ApiError>;
 
     /// Cancels or retries all tasks that match a filter, or only counts them. Fails with [`ApiErrorKind::Conflict`] and changes
-    /// nothing if more tasks match than the order expects. Releases before 0.2.0 do not know this call and close the connection.
+    /// nothing if more than `order.expect` tasks match. Releases before 0.2.0 do not support this call and close the connection.
     #[rpc(Bulk, need = OwnTasks, audit = order.expect.map(|_| describe::bulk(order)))]
     async fn bulk(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
 
-    /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does. Releases
-    /// before 0.3.0 do not know this call and close the connection.
+    /// Like [`bulk`](Self::bulk), but retries as [`retry_ignoring_dependencies`](Self::retry_ignoring_dependencies) does.
+    /// Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(BulkIgnoringDependencies, need = OwnTasks, audit = order.expect.map(|_| describe::bulk(order)))]
     async fn bulk_ignoring_dependencies(via: Via, order: BulkOrder) -> Result<BulkDone, ApiError>;
 
-    /// Replaces the cluster's configuration like [`config_apply`](Self::config_apply), or tells what that would change. Schedules
-    /// and quotas are compared with those that exist, which may have been changed by hand. Releases before 0.2.0 do not know this
-    /// call and close the connection.
+    /// Replaces the cluster's configuration like [`config_apply`](Self::config_apply), or previews the changes. Schedules and
+    /// quotas are compared with the existing ones, which may have been changed manually. Releases before 0.2.0 do not support
+    /// this call and close the connection.
     #[rpc(ConfigChange, need = Operate, audit = (!change.dry_run).then(|| describe::config(&change.text)))]
     async fn config_change(via: Via, change: ConfigChange) -> Result<Applied, ApiError>;
 
@@ -304,7 +304,7 @@ declare_api! {
     #[rpc(NotifyTargets, need = Operate, audit = None)]
     async fn notify_targets(via: Via) -> Result<Vec<TargetStatus>, ApiError>;
 
-    /// Has the leader send a test message to a notification target, and returns a description of the receiver's response.
+    /// Sends a test message from the leader to a notification target, and returns a description of the receiver's response.
     /// Releases before 0.3.0 do not support this call and close the connection.
     #[rpc(NotifyTest, need = Operate, audit = on([target]))]
     async fn notify_test(via: Via, target: String) -> Result<String, ApiError>;

@@ -1,7 +1,7 @@
-//! The audit log: who changed what, and who was refused.
+//! The audit log: a record of changes and denied requests, each with its caller.
 //!
-//! The node that is called writes one line of JSON for each order and for each refusal, in `DATA_DIR/audit/`. Calls that only read
-//! are not recorded unless they are refused.
+//! The receiving node writes one line of JSON to `DATA_DIR/audit/` for each such request. Read-only calls are recorded only if
+//! they are denied.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Orders that cancel or retry all tasks that match a filter.
+//! Requests that cancel or retry all tasks that match a filter.
 
 use std::collections::BTreeMap;
 use std::fmt;

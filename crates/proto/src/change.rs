@@ -1,8 +1,8 @@
-//! The feed of changes: what happens in the cluster, as the leader sees it.
+//! The change feed: events in the cluster, as observed by the leader.
 //!
-//! The leader keeps the newest changes in memory. Whoever follows the feed calls again and again with the id of the last change
-//! that it has seen. Everything in a change may be shown to every reader: tasks are called by their name or program, and never by
-//! their arguments, variables or output.
+//! The leader retains the newest changes in memory. A client follows the feed by polling with the ID of the last change that it
+//! received. Every reader may see all of a change, so tasks are identified by their name or executable, and never by their
+//! arguments, environment variables or output.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Changes of the cluster's whole configuration, and the schedules and quotas that it describes beside the virtual IPs.
+//! Changes to the cluster configuration, and the workload that it defines in addition to virtual IPs.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ pub struct ConfigChange {
     pub by: Option<NodeId>,
 }
 
-/// Schedules, quotas, jobs and notification routes that the cluster's configuration describes.
+/// The schedules, quotas, jobs and notification routes that the cluster configuration defines.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
     /// The schedules by name.
     pub schedules: BTreeMap<ScheduleName, PlannedSchedule>,
-    /// The quotas by kind of task. A limit that is none does not exist, whatever it was before.
+    /// The quotas by task kind. A limit that is not set removes any previous value.
     pub quotas: BTreeMap<String, Quota>,
     /// The jobs by name.
     #[serde(default)]
@@ -46,7 +46,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Returns true if the configuration describes none of these.
+    /// Returns true if the configuration defines no schedules, quotas, jobs or routes.
     pub fn is_empty(&self) -> bool {
         self.schedules.is_empty() && self.quotas.is_empty() && self.jobs.is_empty() && self.routes.is_empty()
     }
@@ -55,19 +55,19 @@ impl Workload {
 /// A schedule of a [`Workload`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedSchedule {
-    /// Description of the schedule.
+    /// The schedule's specification.
     pub spec: ScheduleSpec,
-    /// Whether the schedule is paused; none leaves that to `taskd schedule pause` and `resume`.
+    /// Whether the schedule is paused. If not set, `taskd schedule pause` and `resume` control this.
     #[serde(default)]
     pub paused: Option<bool>,
 }
 
-/// Schedules and quotas that exist in the cluster, as far as a [`Workload`] is about them.
+/// The cluster's current schedules, quotas, jobs and routes, for comparison with a [`Workload`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresentWorkload {
-    /// Schedules that came with the configuration, and those whose names the workload has, too.
+    /// The schedules that were defined by the configuration, and any others whose names appear in the workload.
     pub schedules: BTreeMap<ScheduleName, PresentSchedule>,
-    /// All quotas, by kind of task.
+    /// All quotas, by task kind.
     pub quotas: BTreeMap<String, PresentQuota>,
     /// The jobs by name.
     #[serde(default)]
@@ -80,11 +80,11 @@ pub struct PresentWorkload {
 /// A schedule that exists in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PresentSchedule {
-    /// Description of the schedule.
+    /// The schedule's specification.
     pub spec: ScheduleSpec,
     /// True if the schedule is paused.
     pub paused: bool,
-    /// True if the schedule came with the configuration; false if somebody has added it by hand.
+    /// True if the schedule was defined by the configuration; false if it was added manually.
     pub configured: bool,
 }
 
@@ -93,12 +93,12 @@ pub struct PresentSchedule {
 pub struct PresentQuota {
     /// The limits.
     pub quota: Quota,
-    /// True if the quota came with the configuration; false if somebody has set it by hand.
+    /// True if the quota was defined by the configuration; false if it was set manually.
     pub configured: bool,
 }
 
 impl From<&Workload> for PresentWorkload {
-    /// Returns the state in which everything is as the configuration says.
+    /// Returns the state that matches the configuration exactly.
     fn from(workload: &Workload) -> Self {
         let schedules = workload.schedules.iter().map(|(name, PlannedSchedule { spec, paused })| {
             let paused = paused.unwrap_or_default();
@@ -116,16 +116,16 @@ impl From<&Workload> for PresentWorkload {
     }
 }
 
-/// A revision of the cluster's configuration, told from others that have had the same number, for example before a restore.
+/// The identity of a configuration revision. It distinguishes revisions that reuse a number, for example after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigRevision {
-    /// Number of the revision, from 1; 0 = no configuration was ever applied.
+    /// The revision number, starting at 1, or 0 if no configuration has been applied.
     pub number: u64,
-    /// Time at which the revision was applied: Unix time in milliseconds.
+    /// The time at which the revision was applied, in Unix milliseconds.
     pub applied_ms: u64,
 }
 
 impl ConfigRevision {
-    /// No revision, as before the first one.
+    /// The value before any configuration has been applied.
     pub const NONE: Self = Self { number: 0, applied_ms: 0 };
 }

@@ -19,7 +19,7 @@ pub struct Peer {
     pub identity: u32,
 }
 
-/// The attempts or the service that a holder asks to keep while ZooKeeper is unavailable.
+/// The attempts or the service that a holder requests to keep while ZooKeeper is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
@@ -71,7 +71,7 @@ pub struct PromiseResponse {
 pub struct Denial {
     /// A clause that names the node, such as "n2 has detected a rollback".
     pub reason: String,
-    /// True if another node has taken the service since, so that the holder must give it up.
+    /// True if another node has since taken the service, so that the holder must release it.
     pub is_superseded: bool,
 }
 

@@ -96,7 +96,7 @@ pub enum GroupAction {
 }
 
 impl GroupAction {
-    /// Returns the action that a request asks for.
+    /// Returns the action that a request specifies.
     pub const fn of(order: &BulkOrder, scope: &GroupScope) -> Self {
         match order.action {
             _ if scope.acknowledge.is_some() => Self::Acknowledge,

@@ -1,4 +1,4 @@
-//! Problems that the cluster's status reports, each with its remedy.
+//! Problems that the cluster's status reports, each with a hint on how to fix it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,7 +29,7 @@ pub const fn finding(problem: String, remedy: Option<String>, command: Option<Re
     Finding { problem, remedy, command }
 }
 
-/// Returns the distinct remedies of the findings, without the one that is [`ClusterStatus::remedy`].
+/// Returns the distinct hints of the findings, excluding [`ClusterStatus::remedy`].
 pub fn further_remedies(status: &ClusterStatus) -> impl Iterator<Item = &str> {
     let mut seen: BTreeSet<&str> = status.remedy.as_deref().into_iter().collect();
     status

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, NodeId};
 
-/// Version of this protocol. Peers with different versions refuse each other.
+/// The protocol version. A connection between peers with different versions is rejected.
 pub const PROTOCOL: u32 = 1;
 
-/// First field of every handshake frame. Its absence identifies a foreign program that connects to the port by mistake.
+/// The first field of every handshake frame. Its absence identifies an unrelated application that connects by mistake.
 pub const MAGIC: &str = "taskd";
 
 /// The RPC service that a connection is for.
@@ -31,12 +31,12 @@ pub struct Hello {
     pub protocol: u32,
     /// The caller's release, for messages and logs.
     pub version: String,
-    /// The RPC service that the caller wants.
+    /// The requested RPC service.
     pub service: Service,
     /// The caller's cluster. Clients have none, and every cluster accepts them.
     #[serde(default)]
     pub cluster: Option<ClusterId>,
-    /// The calling node; none for a client.
+    /// The calling node, or `None` for a client.
     #[serde(default)]
     pub node: Option<NodeId>,
 }
@@ -57,11 +57,11 @@ pub enum Welcome {
         /// The listening node's cluster, once it has joined one.
         cluster: Option<ClusterId>,
     },
-    /// The connection is refused and closed.
+    /// The connection is rejected and closed.
     Refused {
         /// Always [`MAGIC`].
         magic: String,
-        /// The reason, and what to do about it.
+        /// The reason, with a hint on how to fix the problem.
         reason: String,
     },
 }

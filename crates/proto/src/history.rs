@@ -1,4 +1,4 @@
-//! A task's history: the changes of state that its record does not show otherwise.
+//! A task's history: the state transitions that its record does not otherwise show.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Hook slots: the capacity that a node keeps, in addition to its slots, for the commands that run after failures.
+//! Hook slots: the capacity that a node reserves for failure hooks, in addition to its regular slots.
 
 use crate::task::TaskSpec;
 
@@ -12,7 +12,7 @@ pub const ABILITY: &str = "hook-slots";
 /// Prefix of the idempotency key of every hook.
 pub const KEY_PREFIX: &str = "on-failure/";
 
-/// Returns the task's idempotency key if it has the form of a hook's key. Only the task's id proves that it is a hook.
+/// Returns the task's idempotency key if it has the form of a hook's key. Only the task's ID proves that it is a hook.
 pub fn key(spec: &TaskSpec) -> Option<&str> {
     spec.idempotency_key.as_deref().filter(|key| key.starts_with(KEY_PREFIX))
 }

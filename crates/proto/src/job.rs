@@ -117,7 +117,7 @@ pub struct Job {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnavailableNodes {
-    /// The run leaves these nodes out, and reports them.
+    /// The run skips these nodes and reports them.
     Skip,
     /// The run fails before it starts a step.
     #[serde(other)]

@@ -8,15 +8,15 @@ use crate::progress::AttemptReport;
 use crate::runner::{Capacity, Outcome};
 use crate::{AttemptId, FencingToken, Grant, Incarnation, NodeId};
 
-/// RPC service for runners. Every node serves it, but only a leader with a valid lease answers.
+/// RPC service for runners. Every node serves it, but only a leader with a valid lease accepts heartbeats and outcomes.
 #[tarpc::service]
 pub trait LeaderRpc {
-    /// Reports that the runner is alive, and which attempts it runs. The reply permits the runner to go on running attempts until
-    /// `fence_after_ms` after the heartbeat was *sent*, by the runner's own clock.
+    /// Reports that the runner is alive, and which attempts it runs. The reply permits the runner to continue running attempts
+    /// until `fence_after_ms` after the heartbeat was *sent*, according to the runner's clock.
     async fn heartbeat(beat: Heartbeat) -> Result<HeartbeatReply, NotLeading>;
 
-    /// Reports ended attempts. Returns the ids of those whose end the leader has stored durably. The runner can forget these, and
-    /// repeats its report of the rest.
+    /// Reports finished attempts. Returns the IDs of those whose outcomes the leader has stored durably. The runner can discard
+    /// these, and reports the rest again.
     async fn outcomes(report: OutcomeReport) -> Result<Vec<AttemptId>, NotLeading>;
 
     /// Prepares a node to lead next: the node reads the task log and follows it for some seconds. Returns when the node has
@@ -27,12 +27,12 @@ pub trait LeaderRpc {
     /// at that address, over a new connection. Every node responds, whether it leads or not. Since release 0.3.0.
     async fn probe(padding: Padding, call_back: Option<(NodeId, String)>) -> Result<Padding, String>;
 
-    /// Asks the node not to take over virtual IPs or attempts for a limited time. Every node responds, even without ZooKeeper.
-    /// Since release 0.3.0.
+    /// Requests a promise that the node will not take over virtual IPs or attempts for a limited time. Every node responds, even
+    /// without ZooKeeper. Since release 0.3.0.
     async fn promise(request: PromiseRequest) -> PromiseResponse;
 }
 
-/// Bytes that only give a message its size.
+/// Filler bytes that increase the size of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Padding(#[serde(with = "serde_bytes")] pub Vec<u8>);
@@ -44,36 +44,36 @@ pub struct Heartbeat {
     pub node: NodeId,
     /// Address on which the node's RPC services listen.
     pub address: String,
-    /// The node's present incarnation, which changes with every restart.
+    /// The node's current incarnation, which changes with every restart.
     pub incarnation: Incarnation,
-    /// Earlier incarnations of this node that are over: their attempts have all ended, or were adopted by the present incarnation
-    /// and are listed in `running`. Sent with each heartbeat until the node restarts.
+    /// Earlier incarnations of this node whose attempts have all finished, or were adopted by the current incarnation and are
+    /// listed in `running`. Sent with each heartbeat until the node restarts.
     pub ended_incarnations: Vec<Incarnation>,
-    /// The runner's present grant. None if the grant has expired because no leader replied in time. The leader then issues a new
-    /// grant, and sends starts only after a heartbeat has confirmed it.
+    /// The runner's current grant, or `None` if it has expired because no leader replied in time. The leader then issues a new
+    /// grant, and starts attempts only after a heartbeat has confirmed it.
     pub grant: Option<Grant>,
     /// The runner's slots, labels and kinds.
     pub capacity: Capacity,
-    /// Attempts that run or are being started, including those adopted from `ended_incarnations`.
+    /// The attempts that are running or starting, including those adopted from `ended_incarnations`.
     pub running: Vec<AttemptId>,
     /// Time until the latest deadline of the runner and of all its attempts, in milliseconds. Lets a leader disregard longer grants
     /// of its predecessors. None for releases before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_in_ms: Option<u64>,
-    /// Set when the daemon is about to stop and to leave its attempts running for its successor: the number of milliseconds by
-    /// which the permission to run them should last longer than usual. The leader replies once the extension is in the log.
+    /// The requested extension of the permission to run attempts, in milliseconds. Set when the daemon is about to stop and leave
+    /// its attempts running for its successor. The leader replies once the extension is in the log.
     #[serde(default)]
     pub leave_ms: Option<u64>,
-    /// New reports of running attempts since the last heartbeat that this leader answered. A heartbeat contains a limited number
-    /// of reports; the rest follows with the next heartbeats.
+    /// New reports of running attempts since the last heartbeat that this leader responded to. A heartbeat contains a limited
+    /// number of reports; the rest are sent with later heartbeats.
     ///
-    /// From level 3 on, there is also an empty report for each finished attempt whose outcome no leader has acknowledged. An attempt
-    /// that is neither here nor in `running` has then not started, and cannot start under a grant before `grant`.
+    /// From level 3 on, there is also an empty report for each finished attempt whose outcome no leader has acknowledged. An
+    /// attempt that is neither here nor in `running` has then not started, and cannot start under a grant before `grant`.
     #[serde(default)]
     pub reports: Vec<AttemptReport>,
-    /// The farewell of a daemon that is being stopped: from now on it starts no attempt. Lists the attempts that have ended and
-    /// whose outcomes no leader has acknowledged. All others that the daemon ever had are in `running`, so that an attempt in
-    /// neither list never ran there and never will. The leader replies once what follows from this is in the log.
+    /// The shutdown report of a daemon that will start no more attempts: the finished attempts whose outcomes no leader has
+    /// acknowledged. Its unfinished attempts are in `running`, so an attempt that is still assigned to the daemon but is in
+    /// neither list never ran there and never will. The leader replies once the resulting changes are in the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub farewell: Option<Vec<AttemptId>>,
     /// Workspaces that the node stores. If there are many, successive heartbeats list different ones.
@@ -84,15 +84,15 @@ pub struct Heartbeat {
 /// The leader's reply to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatReply {
-    /// The leader's authority. From now on the runner refuses tokens with a lower epoch.
+    /// The leader's proof of authority. From now on, the runner rejects tokens with a lower epoch.
     pub token: FencingToken,
-    /// The runner's permission to run attempts. The leader names it in every request to start attempts.
+    /// The runner's permission to run attempts. The leader includes it in every request to start attempts.
     pub grant: Grant,
-    /// Time for which the runner may go on running attempts without another reply, in milliseconds since it sent the heartbeat.
+    /// The time for which the runner may run attempts without another reply, in milliseconds since it sent the heartbeat.
     pub fence_after_ms: u64,
-    /// Attempts that the runner reported as running, and must end because the leader has given them up.
+    /// Attempts that the runner reported as running, and must terminate because the leader has abandoned them.
     pub end: Vec<AttemptId>,
-    /// Ended attempts whose tasks the leader has deleted, so that the runner can delete their output.
+    /// Finished attempts whose tasks the leader has purged, so that the runner can delete their output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forgotten: Vec<AttemptId>,
     /// The longest disconnect tolerance of the cluster's unfinished tasks, in milliseconds. After a rollback, nodes wait that much
@@ -104,22 +104,22 @@ pub struct HeartbeatReply {
     pub workspaces: Vec<(WorkspaceId, WorkspaceState)>,
 }
 
-/// Ended attempts that a runner reports for acknowledgement.
+/// Finished attempts that a runner reports for acknowledgment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OutcomeReport {
     /// The runner's node.
     pub node: NodeId,
-    /// The node's present incarnation, which changes with every restart.
+    /// The node's current incarnation, which changes with every restart.
     pub incarnation: Incarnation,
     /// Outcomes of the attempts, oldest first.
     pub outcomes: Vec<Outcome>,
 }
 
-/// Error of a node that does not lead, or whose lease is not valid at the moment.
+/// The error returned by a node that is not the leader, or whose lease is not currently valid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("node {node} is not the leader{}", leader.as_deref().map(|l| format!("; the leader is {l}")).unwrap_or_default())]
 pub struct NotLeading {
-    /// The node that was asked.
+    /// The responding node.
     pub node: NodeId,
     /// The leader's address, if the node knows it.
     pub leader: Option<String>,

@@ -1,18 +1,18 @@
-//! Levels: the set of features that a cluster uses while its nodes run different releases.
+//! Feature levels: the set of features that a cluster uses while its nodes run different releases.
 //!
-//! Each member announces the highest level that it supports. The cluster is at one level, which only grows, by an operator's
-//! order ([`Api::finish_upgrade`](crate::api::Api::finish_upgrade)). A node that does not support the cluster's level neither
-//! joins nor stands for leader. So every leader can read what earlier leaders wrote, as long as releases keep to this table:
+//! Each member announces the highest level that it supports. The cluster's level only increases, at an operator's request
+//! ([`Api::finish_upgrade`](crate::api::Api::finish_upgrade)). A node that does not support the cluster's level can neither join
+//! nor be a candidate. Every leader can therefore read what earlier leaders wrote, as long as releases follow this table:
 //!
 //! | new in a release | lowest level at which it is written |
 //! |---|---|
 //! | an optional field that may be lost, a znode that older releases ignore | any |
-//! | a field of a record that an older leader would drop as it writes that record anew | that release's own |
-//! | a kind of record, or a format, that an older leader refuses | that release's own |
+//! | a field that an older leader would drop when it rewrites the record | that release's own |
+//! | a kind of record, or a format, that an older leader rejects | that release's own |
 //!
-//! | level | known since |
+//! | level | first release |
 //! |---|---|
-//! | 1 | 0.1.0, which knows no levels |
+//! | 1 | 0.1.0, which predates levels |
 //! | 2 | 0.2.0 |
 //! | 3 | 0.3.0 |
 //! | 4 | 0.4.0 |
@@ -55,8 +55,8 @@ pub const ABILITIES: u32 = 2;
 pub const ABILITIES_ARE: &str =
     "secrets (--secret), --pid-namespace never and task-wide limits (such as --task-memory-max)";
 
-/// Lowest level at which the cluster's configuration can have schedules and quotas beside virtual IPs. Older releases refuse a text
-/// with these sections, and would keep the virtual IPs that they had.
+/// Lowest level at which the cluster configuration can define schedules and quotas in addition to virtual IPs. Older releases
+/// reject a configuration with these sections, and would keep their previous virtual IPs.
 pub const WORKLOAD: u32 = 2;
 
 /// Description of the feature behind [`WORKLOAD`], as an argument for [`Levels::require`].
@@ -143,9 +143,9 @@ const FINISH: &str = "`taskd cluster finish-upgrade`";
 /// The cluster's feature level, and the highest level that each member supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Levels {
-    /// The cluster's present level.
+    /// The cluster's current level.
     pub cluster: u32,
-    /// The members that the node knows of.
+    /// The members known to this node.
     pub members: Vec<MemberLevel>,
 }
 
@@ -160,7 +160,7 @@ pub struct MemberLevel {
     pub level: u32,
 }
 
-/// An operator's order to raise the cluster's level to the highest one that every member supports.
+/// An operator's request to raise the cluster's level to the highest one that every member supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishUpgrade {
     /// Absent nodes to ignore although they last ran an older release.
@@ -220,8 +220,8 @@ impl Levels {
         self.members.iter().filter(|member| member.level < level).collect()
     }
 
-    /// Describes the state of an upgrade and its next step. Returns none if all members run one release and the cluster is at its
-    /// highest level.
+    /// Describes the state of an upgrade and its next step. Returns `None` if all members run the same release and the cluster is
+    /// at that release's level.
     pub fn upgrade(&self) -> Option<String> {
         pending_upgrade(self).map(|(state, hint)| format!("{state}: {hint}"))
     }
@@ -278,7 +278,7 @@ fn nodes<'a>(members: &[&'a MemberLevel]) -> impl Iterator<Item = &'a NodeId> {
     members.iter().map(|member| &member.node)
 }
 
-/// Returns true if `release` is older than `other`. A text without a version number is older than all releases.
+/// Returns true if `release` is older than `other`. A string without a version number is older than all releases.
 pub fn is_older(release: &str, other: &str) -> bool {
     order(release).0 < order(other).0
 }
@@ -322,7 +322,7 @@ mod tests {
                      can be downgraded to the previous release",
                 ),
             ),
-            // A release of the same level: nothing is to be finished.
+            // Both releases have the same level, so `finish-upgrade` is not needed.
             (levels(2, &[("n1", "0.10.0", 2), new("n2")]), Some("n1 runs 0.10.0, n2 runs 0.2.0: upgrade n2")),
         ];
         for (levels, expected) in rows {

@@ -1,11 +1,11 @@
-//! Wire format between taskd's processes: ids, task descriptions and the tarpc services.
+//! The wire format between taskd's processes: IDs, task specifications and the tarpc services.
 //!
-//! The crate does no IO, and only validates and describes messages. Every type is encoded with *named* fields: a newer node can
-//! add a field (with `#[serde(default)]`), and older ones still read the rest.
+//! The crate performs no I/O, and only validates and describes messages. Every type is encoded with *named* fields: a newer node
+//! can add a field (with `#[serde(default)]`), and older ones still read the rest.
 //!
-//! One TCP port serves everything: a connection opens with a [`Hello`](hello::Hello) that names the requested service.
+//! All services share one TCP port: a connection opens with a [`Hello`](hello::Hello) that names the requested service.
 //!
-//! | service | caller → callee | for |
+//! | service | caller → callee | purpose |
 //! |---|---|---|
 //! | [`RunnerRpc`](runner::RunnerRpc) | leader's dispatcher → a node's runner | start, cancel, inventory, output |
 //! | [`LeaderRpc`](leader::LeaderRpc) | a node's runner → leader's dispatcher | heartbeats, outcomes |

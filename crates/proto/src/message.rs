@@ -51,7 +51,7 @@ pub fn is_snoozed(end: &crate::task::AttemptEnd) -> bool {
     matches!(end, crate::task::AttemptEnd::Failed { message } if message == SNOOZED)
 }
 
-/// Returns true if a printed [`AttemptEnd`](crate::task::AttemptEnd) is an exit code or a signal, and thus quotes nothing.
+/// Returns true if a printed [`AttemptEnd`](crate::task::AttemptEnd) is an exit code or a signal, and thus has no free text.
 pub fn is_exit_status(outcome: &str) -> bool {
     outcome.starts_with(EXIT) || outcome.starts_with(SIGNAL)
 }

@@ -1,5 +1,5 @@
-//! Settings that operators make for the whole cluster: drained nodes, a pause, quotas. They are stored in the task log, so that
-//! every leader applies them.
+//! Cluster-wide settings that operators control: drains, pauses and quotas. They are stored in the task log, so that every leader
+//! applies them.
 
 use std::collections::BTreeMap;
 
@@ -89,10 +89,10 @@ pub enum OperateOrder {
     },
 }
 
-/// Checks that `kind` can be the name of a kind of tasks.
+/// Validates the name of a task kind.
 ///
 /// # Errors
-/// The text is empty, too long, or has other characters than those of a kind's name.
+/// The name is empty or too long, or contains an invalid character.
 pub fn check_kind(kind: &str) -> Result<(), String> {
     let known = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     if !kind.is_empty() && kind.len() <= 64 && kind.bytes().all(known) {

@@ -1,4 +1,4 @@
-//! Placement rules: on which nodes a task may run, beyond the labels that it requires.
+//! Placement rules, which select the nodes for a task in addition to its required labels.
 
 use std::collections::BTreeMap;
 use std::fmt;

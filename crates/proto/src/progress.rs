@@ -106,12 +106,12 @@ pub struct CheckpointTooLarge {
 /// The newest reports of a running attempt, as its runner sends them to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptReport {
-    /// Id of the attempt.
+    /// The ID of the attempt.
     pub attempt: AttemptId,
     /// The newest progress report.
     #[serde(default)]
     pub progress: Progress,
-    /// The newest checkpoint; none if the attempt has saved no new one since the last report.
+    /// The newest checkpoint, or `None` if the attempt has not saved one since the last report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Checkpoint>,
     /// Describes processes of the attempt that the node is not permitted to kill, for example those running as another user. They

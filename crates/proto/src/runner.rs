@@ -8,27 +8,26 @@ use crate::progress::Checkpoint;
 use crate::task::{AttemptEnd, Leftovers, TaskSpec, Usage};
 use crate::{AttemptId, Epoch, FencingToken, Grant, Incarnation, NodeId};
 
-/// RPC service of every node's runner. The leader proves its authority with a token, so that a runner can refuse the calls of a
+/// RPC service of every node's runner. The leader proves its authority with a token, so that a runner can reject calls from a
 /// former leader.
 #[tarpc::service]
 pub trait RunnerRpc {
-    /// Starts attempts, in order. Each attempt gets a reply of its own; an error means that no attempt was started.
+    /// Starts attempts, in order. Each attempt gets its own reply; an error means that no attempt was started.
     ///
-    /// An attempt that the runner already knows is not started again: the reply is [`StartReply::Accepted`] while it runs, and
-    /// [`StartReply::Busy`] once it has ended, because the request is then for a new task that reuses the id of a purged one.
+    /// An attempt that the runner already has is not started again: the reply is [`StartReply::Accepted`] while it runs, and
+    /// [`StartReply::Busy`] once it has finished, because the request is then for a new task that reuses the ID of a purged one.
     async fn start(request: StartBatch) -> Result<Vec<StartReply>, Refusal>;
 
-    /// Ends attempts with SIGTERM, a grace period and SIGKILL. Returns at once; the end is reported as an outcome.
+    /// Terminates attempts with SIGTERM, a grace period and SIGKILL. Returns immediately; the outcomes are reported later.
     ///
-    /// The answer for an attempt that the runner does not know is [`Presence::Unknown`]; the runner then refuses to start it
-    /// later.
+    /// The result for an unknown attempt is [`Presence::Unknown`], and the runner rejects any later request to start it.
     async fn cancel(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, Refusal>;
 
-    /// Returns all attempts that the runner runs, or whose outcome no leader has acknowledged. A new leader calls this first.
+    /// Returns all attempts that are running or whose outcomes no leader has acknowledged. A new leader calls this first.
     async fn inventory(token: FencingToken) -> Result<Inventory, Refusal>;
 
-    /// Returns the state of these attempts. The answer [`Presence::Unknown`] is a promise that the runner will never start this
-    /// attempt, even after a restart.
+    /// Returns the states of these attempts. [`Presence::Unknown`] guarantees that the runner will never start the attempt, even
+    /// after a restart.
     async fn confirm(token: FencingToken, attempts: Vec<AttemptId>) -> Result<Vec<Presence>, Refusal>;
 
     /// Returns part of an attempt's captured output, stdout and stderr interleaved. Needs no token.
@@ -43,10 +42,9 @@ pub const GIVEN_UP: &str = "this node was told to give the attempt up before it 
 pub struct StartBatch {
     /// The leader's proof of authority.
     pub token: FencingToken,
-    /// The incarnation of the runner's node that the leader expects. The runner refuses the request if its node has restarted
-    /// since.
+    /// The expected incarnation of the runner's node. The runner rejects the request if its node has since restarted.
     pub incarnation: Incarnation,
-    /// The runner's grant that the leader expects. The runner refuses the request if its present grant is a different one.
+    /// The expected grant. The runner rejects the request if its current grant differs.
     pub grant: Grant,
     /// The attempts, in the order in which they start.
     pub starts: Vec<Start>,
@@ -55,9 +53,9 @@ pub struct StartBatch {
 /// One attempt to start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Start {
-    /// Id of the attempt.
+    /// The ID of the attempt.
     pub attempt: AttemptId,
-    /// Description of the task, with its payload.
+    /// The task's specification, with its payload.
     #[serde(serialize_with = "crate::task::encoding::brief")]
     pub spec: TaskSpec,
     /// The last checkpoint that an earlier attempt saved.
@@ -97,17 +95,17 @@ pub struct StartContext {
 pub enum StartReply {
     /// The attempt was accepted; its outcome will be reported later.
     Accepted,
-    /// No slot is free, or the attempt's id is in use. The attempt was not started; the leader can assign another one.
+    /// No slot is free, or the attempt's ID is in use. The attempt was not started; the leader can assign another one.
     Busy,
     /// The attempt will never run on this node. It was not started.
     Refused {
-        /// The reason: the kind is unknown or not allowed on this node, the payload is malformed, or the runner was told to give
-        /// the attempt up before it started.
+        /// The reason: the kind is unknown or not allowed on this node, the payload is malformed, or the leader abandoned the
+        /// attempt before it started.
         reason: String,
     },
 }
 
-/// Reason for refusing a whole call.
+/// The reason why a runner rejected an entire call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
@@ -120,31 +118,31 @@ pub enum Refusal {
     /// The caller leads another cluster.
     #[error("the fencing token belongs to another cluster")]
     ForeignCluster,
-    /// The runner's node has restarted since the leader last heard of it.
+    /// The runner's node has restarted since the leader's last contact with it.
     #[error("the node has restarted since the leader last contacted it (new instance ID: {current})")]
     WrongIncarnation {
-        /// The node's present incarnation, which changes with every restart.
+        /// The node's current incarnation, which changes with every restart.
         current: Incarnation,
     },
-    /// The request does not name the runner's present grant, which has expired or was replaced by a new one.
+    /// The request's grant is not the runner's current one: it has expired or was replaced.
     #[error("the node's permission to run attempts has expired or been replaced")]
     WrongGrant {
-        /// The present grant, if there is one.
+        /// The current grant, if any.
         current: Option<Grant>,
     },
     /// The runner is stopping and accepts no new work.
     #[error("the runner is draining")]
     Draining,
-    /// The runner does not know the attempt, or no longer knows it.
+    /// The runner has no record of the attempt.
     #[error("attempt not found on this node")]
     NoSuchAttempt,
-    /// The attempt's output was deleted because of its age.
+    /// The attempt's output was deleted because of its age or to free space.
     #[error("{bytes} bytes of output were removed because of their age or to free space")]
     OutputRemoved {
-        /// Size that the output had, in bytes.
+        /// The size of the deleted output, in bytes.
         bytes: u64,
     },
-    /// The runner failed to execute the call; the text says why.
+    /// The runner failed to execute the call. Contains the error message.
     #[error("{0}")]
     Failed(String),
 }
@@ -153,31 +151,31 @@ pub enum Refusal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Presence {
-    /// The attempt runs, or its processes are being ended.
+    /// The attempt is running, or its processes are being terminated.
     Running,
-    /// The attempt has ended. The runner keeps reporting the outcome until a leader acknowledges it.
+    /// The attempt has finished. The runner keeps reporting the outcome until a leader acknowledges it.
     Ended(Outcome),
     /// The attempt never ran on this node and never will.
     Unknown,
 }
 
-/// Outcome of an attempt, as its runner saw it.
+/// The outcome of an attempt, as observed by its runner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Id of the attempt.
+    /// The ID of the attempt.
     pub attempt: AttemptId,
-    /// How the attempt ended. Its whole process tree is gone.
+    /// The way in which the attempt finished. Its whole process tree has exited.
     pub end: AttemptEnd,
-    /// Start time of the process by the runner's clock: Unix time in milliseconds; none if it never started.
+    /// The start time of the process according to the runner's clock, in Unix milliseconds. Not set if it never started.
     pub started_ms: Option<u64>,
-    /// End time by the runner's clock: Unix time in milliseconds.
+    /// The finish time according to the runner's clock, in Unix milliseconds.
     pub ended_ms: u64,
-    /// Bytes of output that the attempt wrote, whether they were kept or not.
+    /// The number of bytes of output that the attempt wrote, including any that were dropped.
     pub output_bytes: u64,
-    /// The newest checkpoint; none after a success, or if the attempt saved none.
+    /// The newest checkpoint. Not set after a success, or if the attempt saved none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<Checkpoint>,
-    /// True if the attempt ended because of a failure on its node, which `end` describes. Such an attempt does not count against
+    /// True if the attempt failed because of a fault on its node, which `end` describes. Such an attempt does not count against
     /// the task's retries. Leaders of older releases only read `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_failed: bool,
@@ -195,8 +193,8 @@ pub struct Outcome {
     pub tail: Option<Box<str>>,
 }
 
-/// Beginning of the reason for an attempt that was [lost](AttemptEnd::Lost) because its node was stopped in an orderly way. Part
-/// of the protocol: released runners report such a stop only by this text.
+/// The prefix of the reason for an attempt that was [lost](AttemptEnd::Lost) because its node shut down gracefully. Part of the
+/// protocol: released runners report such a shutdown only by this text.
 pub const NODE_STOPPED: &str = "the node was stopped";
 
 /// A fault that prevents a node from running tasks.
@@ -212,27 +210,28 @@ pub struct NodeFault {
     pub since_ms: u64,
 }
 
-/// What a runner can run: its slots, kinds of tasks, labels and abilities.
+/// A runner's slots, task kinds, labels and capabilities.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// Number of attempts that may run at a time.
+    /// The maximum number of concurrent attempts.
     pub slots: u32,
     /// Number of further attempts that the runner would accept now.
     pub free: u32,
     /// Labels of the node.
     pub labels: BTreeMap<String, String>,
-    /// Kinds of tasks that the node runs.
+    /// The task kinds that the node runs.
     pub kinds: Vec<String>,
     /// True if the runner accepts no new work, because it is stopping or has a `fault`.
     pub draining: bool,
     /// The failure that prevents the node from running tasks, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<NodeFault>,
-    /// Users that tasks of the kind `exec` may run as on this node; none for runners of older releases, which do not report them.
+    /// The users that `exec` tasks may run as on this node. Not set by runners of older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Vec<String>>,
-    /// The abilities that the runner knows of, each an [`Ability`](crate::task::Ability) by its flag. The value is empty if the
-    /// node has the ability, and says why if it has not. Runners of older releases leave the map empty.
+    /// The capabilities that the runner recognizes, keyed by the flag of each [`Ability`](crate::task::Ability). The value is
+    /// empty if the node has the capability, and otherwise the reason why it does not. Runners of older releases leave the map
+    /// empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub abilities: BTreeMap<String, String>,
     /// The current boot of the node's machine. Not set for runners of older releases.
@@ -249,19 +248,19 @@ pub struct Boot {
     pub at_ms: u64,
 }
 
-/// All attempts that a runner runs, or whose outcome no leader has acknowledged.
+/// All attempts on a runner that are running or whose outcomes no leader has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The runner's node.
     pub node: NodeId,
-    /// The node's present incarnation, which changes with every restart.
+    /// The node's current incarnation, which changes with every restart.
     pub incarnation: Incarnation,
-    /// Earlier incarnations of this node that are over, according to its disk: their attempts have all ended, or were adopted and
+    /// Earlier incarnations of this node whose attempts, according to its data directory, have all finished or were adopted and
     /// are listed in `running`.
     pub ended_incarnations: Vec<Incarnation>,
     /// The runner's slots, labels and kinds.
     pub capacity: Capacity,
-    /// Attempts that run or are being started.
+    /// The attempts that are running or starting.
     pub running: Vec<AttemptId>,
     /// Outcomes that no leader has acknowledged yet.
     pub outcomes: Vec<Outcome>,

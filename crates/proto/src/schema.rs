@@ -1,8 +1,8 @@
-//! Schemas of fields whose JSON form is not that of their type.
+//! OpenAPI schemas of fields whose JSON representation differs from their Rust type.
 
 use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, OneOfBuilder, Schema, Type};
 
-/// Bytes: a text if they are one, otherwise a list of numbers.
+/// Returns the schema of a byte string: a string if it is valid UTF-8, and otherwise an array of numbers.
 pub(crate) fn bytes() -> Schema {
     let byte = ObjectBuilder::new().schema_type(Type::Integer).minimum(Some(0)).maximum(Some(255));
     OneOfBuilder::new()
@@ -12,7 +12,7 @@ pub(crate) fn bytes() -> Schema {
         .into()
 }
 
-/// Bytes that may be missing.
+/// Returns the schema of a nullable byte string.
 pub(crate) fn maybe_bytes() -> Schema {
     OneOfBuilder::new().item(ObjectBuilder::new().schema_type(Type::Null)).item(bytes()).into()
 }

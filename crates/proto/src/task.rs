@@ -1,4 +1,4 @@
-//! Tasks: their descriptions, states and results.
+//! Tasks: their specifications, states and results.
 
 mod check;
 mod command;
@@ -475,7 +475,7 @@ pub struct SleepPayload {
     pub ms: u64,
 }
 
-/// Deserializes a whole number, also in the form `5.0`.
+/// Deserializes a non-negative integer, also accepting the form `5.0`.
 fn whole<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -485,7 +485,7 @@ fn whole<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     }
     match Number::deserialize(from) {
         Ok(Number::Whole(number)) => Ok(number),
-        // Limit below which a float represents every whole number exactly.
+        // Below this limit, a float represents every integer exactly.
         Ok(Number::Float(number)) if number.fract() == 0.0 && (0.0..9e15).contains(&number) => {
             Ok(number as u64)
         }

@@ -1,4 +1,4 @@
-//! Virtual IPs: reports of the nodes, views for users, and operators' orders.
+//! Virtual IPs: node reports, status views and operator commands.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -41,7 +41,7 @@ pub const WAIT_TASKS_MAX: usize = 1_000;
 /// The maximum time for which a [`WaitRequest`] waits, in milliseconds. It is below the default timeouts of common proxies.
 pub const WAIT_MS_MAX: u64 = 25_000;
 
-/// The beginning of the name of a join: a `noop` task that stands for a part of a long list of dependencies.
+/// The name prefix of a join: a `noop` task that represents part of a long list of dependencies.
 pub const JOIN_PREFIX: &str = "join for ";
 
 /// Returns true if the task is a join. Its dependents receive the results of its dependencies.

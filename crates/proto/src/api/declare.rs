@@ -1,4 +1,4 @@
-//! The form of an RPC's declaration: its signature, its permission and its description in the audit log.
+//! The macro that declares each RPC with its signature, its required permission and its description in the audit log.
 
 /// The permission that an RPC requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use crate::{AttemptId, ClusterId, Epoch};
 pub struct Backlog {
     /// The number of tasks.
     pub tasks: u64,
-    /// Their size in the task log, in bytes.
+    /// The size of these tasks in the task log, in bytes.
     pub bytes: u64,
     /// The size beyond which retention no longer waits for the archive, in bytes.
     pub bytes_max: u64,
@@ -34,7 +34,7 @@ pub struct Backlog {
 pub struct Identity {
     /// The directory, or the bucket with its endpoint.
     pub location: String,
-    /// The cluster that opened the archive. It differs from the present one after the restore of a snapshot.
+    /// The cluster that opened the archive. It differs from the current one after a snapshot is restored.
     pub cluster: ClusterId,
     /// The ID in `cluster.json`. Not set for an archive that is part of a node's data directory, where each node has its own.
     pub id: Option<String>,
@@ -89,7 +89,7 @@ pub struct OutputPiece {
     pub offset: u64,
     /// The output. It is empty only in a last piece.
     pub bytes: Vec<u8>,
-    /// Whether the attempt has ended and no output follows.
+    /// Whether the attempt has finished and no output follows.
     pub is_last: bool,
     /// Whether the attempt belongs to neither a schedule nor a run, and has not failed.
     pub is_bulk: bool,

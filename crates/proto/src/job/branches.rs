@@ -46,7 +46,7 @@ pub struct AllowedFailures {
 }
 
 impl AllowedFailures {
-    /// Returns true if a task's outcome is one of these failures. A cancellation is no failure.
+    /// Returns true if a task's outcome is one of these failures. A cancellation is not a failure.
     pub fn include(&self, state: TaskState, exit_code: Option<i32>) -> bool {
         state.is_failure()
             && (self.exit_codes.is_empty() || exit_code.is_some_and(|code| self.exit_codes.contains(&code)))

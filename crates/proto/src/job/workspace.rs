@@ -47,7 +47,7 @@ pub struct Workspace {
     pub is_for_cleanup: bool,
 }
 
-/// The leader's use for a workspace that a node stores.
+/// The state of a workspace that a node stores, as reported by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkspaceState {

@@ -1,4 +1,4 @@
-//! Validation of task descriptions, before a task is accepted.
+//! Validation of task specifications, before a task is accepted.
 
 use super::{Rules, TaskSpec};
 use crate::PAYLOAD_BYTES_MAX;

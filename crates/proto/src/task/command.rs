@@ -129,13 +129,13 @@ impl PidNamespace {
 /// so nodes can forward capabilities that they do not recognize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ability {
-    /// The ability to run commands with [`PidNamespace::Never`].
+    /// Support for running commands with [`PidNamespace::Never`].
     MachineProcesses,
-    /// The ability to enforce [`TaskLimits::memory_bytes`].
+    /// Support for enforcing [`TaskLimits::memory_bytes`].
     Memory,
-    /// The ability to enforce [`TaskLimits::cpu_percent`].
+    /// Support for enforcing [`TaskLimits::cpu_percent`].
     Cpu,
-    /// The ability to enforce [`TaskLimits::processes`].
+    /// Support for enforcing [`TaskLimits::processes`].
     Processes,
 }
 

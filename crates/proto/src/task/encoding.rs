@@ -1,4 +1,4 @@
-//! Short encoding of a task's description: in messages between nodes, and in the task log.
+//! The compact encoding of a task's specification, used in messages between nodes and in the task log.
 
 use std::collections::BTreeMap;
 
@@ -41,13 +41,13 @@ struct Spec {
     owner: Option<Box<str>>,
 }
 
-/// Leaves out fields with default values, which readers of every release fill in.
+/// Serializes a specification without the fields that have default values. Readers of every release fill them in.
 pub fn without_defaults<S: Serializer>(spec: &TaskSpec, to: S) -> Result<S::Ok, S::Error> {
     Spec::serialize(spec, to)
 }
 
-/// Writes all fields in formats for people, and otherwise only those that differ from the defaults: a description passes several
-/// nodes, and mostly consists of defaults.
+/// Serializes all fields in human-readable formats, and otherwise omits the defaults: a specification passes through several
+/// nodes, and consists mostly of defaults.
 pub(crate) fn brief<S: Serializer>(spec: &TaskSpec, to: S) -> Result<S::Ok, S::Error> {
     if to.is_human_readable() { spec.serialize(to) } else { without_defaults(spec, to) }
 }

@@ -1,7 +1,7 @@
-//! The environment of the programs that a node starts for others: commands of tasks, and health checks of virtual IPs.
+//! The environment of the commands that a node runs for users: tasks, and health checks of virtual IPs.
 
-/// Variables that concern the daemon alone: its service manager's sockets and watchdog, its credentials, its log, and the pressure
-/// on its memory. Whole names, since a unit may set a `LISTEN_PORT` or a `WATCHDOG_URL` for its tasks.
+/// Variables that apply only to the daemon: its service manager's sockets and watchdog, credentials, log and memory pressure.
+/// These are full names rather than prefixes, because a unit may set `LISTEN_PORT` or `WATCHDOG_URL` for its tasks.
 const OF_THE_DAEMON: [&str; 13] = [
     "NOTIFY_SOCKET",
     "WATCHDOG_PID",
@@ -18,10 +18,10 @@ const OF_THE_DAEMON: [&str; 13] = [
     "MEMORY_PRESSURE_WRITE",
 ];
 
-/// Beginning of the names of taskd's own variables: its configuration, and the address with which its commands reach a node.
+/// The prefix of taskd's own variables: its configuration, and the node address that the CLI connects to.
 const OF_TASKD: &str = "TASKD_";
 
-/// Returns true if a variable of the daemon's environment must not reach the programs that it starts.
+/// Returns true if child processes must not inherit this variable from the daemon's environment.
 pub fn is_withheld(name: &str) -> bool {
     OF_THE_DAEMON.contains(&name) || name.starts_with(OF_TASKD)
 }

@@ -1,4 +1,4 @@
-//! Rules about when a task may start, and what ends it early.
+//! Rules that control when a task may start and when it is terminated early.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,10 @@
-//! Secrets of a command: environment variables that get the content of a file on the node that runs the command. A task names the
-//! files only, so that no value reaches the cluster.
+//! Secrets: environment variables that are set to the contents of files on the node that runs a command. A task contains only the
+//! file names, so the values are never sent to the cluster.
 
 use super::ExecPayload;
 
-/// Flag of `taskd task submit` that asks for a secret. Nodes announce it like an [`Ability`](super::Ability), and once more with
-/// the name of each file that they have.
+/// The `taskd task submit` flag that requests a secret. Nodes announce it like an [`Ability`](super::Ability), and once more with
+/// the name of each secret file that they have.
 pub const FLAG: &str = "--secret";
 
 /// Upper bound on the secrets of one command.
@@ -13,12 +13,12 @@ pub const COUNT_MAX: usize = 32;
 /// Upper bound on the length of a file's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
 
-/// Returns the ability that a node needs for a command with this secret, such as `--secret vault-db`.
+/// Returns the capability that a node needs for a command with this secret, such as `--secret vault-db`.
 pub fn ability(file: &str) -> String {
     format!("{FLAG} {file}")
 }
 
-/// Checks the name of a secret's file. The file must be in the node's directory of secrets, and not in another one.
+/// Validates the name of a secret's file, which must not refer to anything outside the node's secrets directory.
 ///
 /// # Errors
 /// The name is empty or too long, begins with a dot, or contains a slash or a control character.
@@ -39,10 +39,10 @@ pub fn check_file(name: &str) -> Result<(), String> {
     Err(format!("secret name {name:?} {wrong}: use the name of a file in the nodes' exec.secrets directory"))
 }
 
-/// Checks the secrets of a command: their number, their variables and their files.
+/// Validates the number, the variable names and the file names of a command's secrets.
 ///
 /// # Errors
-/// The first problem, with its remedy.
+/// Returns a message that describes the first problem.
 pub fn check(payload: &ExecPayload) -> Result<(), String> {
     let secrets = &payload.secrets;
     if secrets.len() > COUNT_MAX {
