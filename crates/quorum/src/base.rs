@@ -20,8 +20,7 @@ use crate::leave::{self, Report};
 use crate::phase::PhaseId;
 use crate::view::{Publisher, Readiness, Role, View};
 
-/// What a [`Quorum`](crate::Quorum) has in every phase: its options, the published view, and the channels of its
-/// handle.
+/// The state of a [`Quorum`](crate::Quorum) in every phase: its options, the published view, and its handle's channels.
 #[derive(Debug)]
 pub(crate) struct Base {
     options: Arc<Options>,
@@ -80,7 +79,7 @@ impl Base {
             exposed: None,
             clock_off_ms: None,
         });
-        // A handover waits for the term's effects to end and for another node to claim leadership.
+        // A handover waits for the term's work to stop and for another node to claim leadership.
         let request_timeout = options.serve_deadline + options.effect_deadline() * 3;
         let (handle, inbox) = Handle::new(&publisher, request_timeout);
         let uuids = Uuids::new(options.rng_seed);
@@ -156,7 +155,7 @@ impl Base {
         within: Duration,
     ) -> (Self, Report) {
         self.options.coord.failpoints.hold("quorum.stop").await;
-        // A driver that has already ended need not be told.
+        // The send fails if the driver has already exited.
         let _ = stop.send(within);
         let report = match owner {
             None => Report::NoSession,
@@ -189,7 +188,7 @@ impl Base {
         self.publisher.phase(phase, now);
     }
 
-    /// Lets a test make the start hang at the failpoint `point`. Returns early if the start is cancelled.
+    /// Lets a test block startup at the failpoint `point`. Returns early if startup is cancelled.
     async fn hold(&self, point: &'static str, cancel: &CancellationToken) {
         tokio::select! {
             biased;

@@ -1,5 +1,5 @@
-//! Carries out the election's effects as calls on one session. Each call returns what it has seen; the driver limits
-//! its time.
+//! Executes the election's effects as ZooKeeper calls on one session. Each call returns its result as an event; the driver
+//! applies the timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::record::{
 use crate::rollback::VerifyError;
 use crate::view::Member;
 
-/// Upper bound on attempts to change a record that other nodes keep changing at the same time.
+/// Upper bound on attempts to change a record that other nodes are modifying concurrently.
 pub(crate) const CONTENDED_MAX: usize = 5;
 
 /// The last epoch that can be claimed. Fencing requires that the epoch never overflows, and handovers and rollbacks also raise it.
@@ -68,8 +68,8 @@ impl Calls {
         }
     }
 
-    /// Reads everything that a node has to know before it claims leadership. The epoch is read first, because the claim
-    /// fails if it has changed since. So the claim never relies on data of an earlier term.
+    /// Reads the state that a node needs before it claims leadership. The epoch is read first and the claim fails if it has since
+    /// changed, so the claim never relies on data of an earlier term.
     pub(crate) async fn survey(&self) -> Seen {
         let mut survey = self.verified_survey().await;
         // If a rollback began or ended between the reads, its placeholder in `leader` looks like another obstacle.
@@ -150,8 +150,7 @@ impl Calls {
             }
             let Some(node) = self.link.get(&format!("{dir}/{name}")).await? else { continue };
             if node.stat.ephemeral_owner.is_none() {
-                // Such a node was written back by a backup tool. No session owns it, so it would neither claim
-                // leadership nor disappear.
+                // A backup tool restored this znode. No session owns it, so it would neither claim leadership nor disappear.
                 tracing::warn!(%name, "ignoring a candidate that is not ephemeral; delete it");
                 continue;
             }
@@ -173,7 +172,7 @@ impl Calls {
         Ok(candidates)
     }
 
-    /// Makes this node a candidate for leadership, unless there are as many candidates as allowed.
+    /// Makes this node a candidate for leadership, unless the maximum number of candidates is reached.
     pub(crate) async fn register(&self, clock_off: bool) -> Seen {
         match self.try_register(clock_off).await {
             Ok(seen) => seen,
@@ -201,21 +200,21 @@ impl Calls {
         let read_back = ReadBack::OwnEphemeral { path: path.clone() };
         match self.write(vec![create], read_back, Undo::Keep).await {
             Ok(_) => {}
-            // The node may still be created. The next survey finds it, and so does a withdrawal.
+            // The znode may still be created. The next survey finds it, and so does a withdrawal.
             Err(WriteError::Unknown) => return Ok(Seen::Registered),
             Err(WriteError::Rejected { reason: Rejection::NodeExists, .. }) => {
                 match self.link.exists(&path).await.map(|stat| stat.and_then(|stat| stat.ephemeral_owner)) {
                     Ok(owner) if owner != Some(self.link.session_id()) => return Ok(Seen::RegisterFailed),
-                    // If the owner is unknown, the node counts as created: a candidate node that is believed absent
-                    // would never be withdrawn.
+                    // If the owner is unknown, assume that the znode was created: a candidate znode that is assumed absent would
+                    // never be withdrawn.
                     Ok(_) | Err(_) => {}
                 }
             }
             Err(_) => return Ok(Seen::RegisterFailed),
         }
-        // Several nodes may have registered at once: those with the highest sequences withdraw again. If that cannot be
-        // found out, the node counts as registered. One candidate too many does no harm, but a forgotten one would stay
-        // in the line when it is no longer ready.
+        // Several nodes may have registered concurrently: those with the highest sequences withdraw again. If the read fails, the
+        // node counts as registered. An extra candidate is harmless, but an untracked one would remain a candidate when it is no
+        // longer ready.
         let Ok(mut all) = self.candidates().await else { return Ok(Seen::Registered) };
         all.sort_by_key(|candidate| candidate.sequence);
         if all.iter().position(|candidate| candidate.mine).is_some_and(|rank| rank >= max) {
@@ -242,11 +241,10 @@ impl Calls {
         }
     }
 
-    /// Claims leadership. Fails unless the present epoch is `expect`; the new term has the next one. Also returns the
-    /// time at which the claim was sent, from which the lease counts.
+    /// Claims leadership. Fails unless the current epoch is `expect`; the new term has the next one. Also returns the time at
+    /// which the claim was sent, which is the start of the lease.
     ///
-    /// The claim also fails if the cluster's record has changed, for example to a level that this node does not
-    /// support.
+    /// The claim also fails if the cluster's record has changed, for example to a level that this node does not support.
     pub(crate) async fn claim(&self, expect: i32) -> (Seen, Instant) {
         let next = expect.wrapping_add(1);
         let record = LeaderRecord {
@@ -291,8 +289,8 @@ impl Calls {
         Seen::ResumeChecked { epoch, unchanged: look.await.ok() }
     }
 
-    /// Gives up leadership by deleting the `leader` node, if it belongs to this session. Call this only after
-    /// everything that the node did as the leader has ended, or its lease was dropped.
+    /// Releases leadership by deleting the `leader` znode, if it belongs to this session. Call this only after all of the term's
+    /// work has stopped, or its lease was dropped.
     pub(crate) async fn release(&self, epoch: Epoch, how: Release) -> Seen {
         match self.try_release(epoch, how).await {
             Ok(true) => Seen::Released { epoch },
@@ -346,7 +344,7 @@ impl Calls {
             }
         };
         let written = match self.write(ops, gone.clone(), Undo::Keep).await {
-            // A record about the term that has ended must not delay the next term: delete `leader` without it.
+            // A failure to record the finished term must not delay the next one, so delete `leader` without the record.
             Err(WriteError::Rejected { reason, .. }) if Limit::behind(&reason).is_some() => {
                 self.write(vec![delete], gone, Undo::Keep).await
             }
@@ -383,8 +381,7 @@ impl Calls {
         Seen::TermsWritten { ok: rewrite.await.unwrap_or(false) }
     }
 
-    /// Returns the members of the cluster by the names of their ZooKeeper nodes. Those in `known` are not read again,
-    /// because such a node never changes.
+    /// Returns the members of the cluster by znode name. Those in `known` are not read again, because member znodes never change.
     pub(crate) async fn members(
         &self,
         known: Arc<BTreeMap<String, Member>>,
@@ -407,7 +404,7 @@ impl Calls {
                 names.sort_unstable();
                 return Err(PriorityError::NoSuchNode { node, members: names.join(", ") });
             }
-            // 0 is the default, so it needs no entry. This keeps nodes that are gone from piling up in the record.
+            // 0 is the default, so it needs no entry. This keeps removed nodes from accumulating in the record.
             if priority == 0 {
                 record.nodes.remove(&node);
             } else {
@@ -427,7 +424,7 @@ impl Calls {
         Err(PriorityError::Contended)
     }
 
-    /// Returns the paths of the ephemeral ZooKeeper nodes that belong to this session.
+    /// Returns the paths of the ephemeral znodes that belong to this session.
     pub(crate) async fn own(&self) -> Result<Vec<String>, CallError> {
         self.link.sync(self.layout.root()).await?;
         self.link.own_ephemerals(self.layout.root()).await
@@ -449,17 +446,17 @@ impl Calls {
     }
 }
 
-/// Converts the version of the epoch node to an epoch, which is the same number.
+/// Converts the version of the `epoch` znode to an epoch, which is the same number.
 pub(crate) fn epoch_of(version: i32) -> Epoch {
     Epoch(u64::try_from(version).unwrap_or_default())
 }
 
-/// Decodes the `leader` node. `ours` is the session of this node.
+/// Decodes the `leader` znode. `ours` is this node's session.
 ///
 /// # Errors
 ///
-/// Fails if the data cannot be decoded, or the node is not ephemeral. The latter happens if somebody restores
-/// ZooKeeper's data from a backup: the node then belongs to no session and never disappears.
+/// Fails if the data cannot be decoded, or the znode is not ephemeral. The latter happens if ZooKeeper's data is restored from a
+/// backup: the znode then belongs to no session and never disappears.
 pub(crate) fn leader_seen(node: &coord::Node, ours: SessionId) -> Result<LeaderSeen, String> {
     let Some(owner) = node.stat.ephemeral_owner else { return Err("is not ephemeral".into()) };
     let record: LeaderRecord =
@@ -467,7 +464,7 @@ pub(crate) fn leader_seen(node: &coord::Node, ours: SessionId) -> Result<LeaderS
     Ok(LeaderSeen { record, mine: owner == ours, session: owner.to_string() })
 }
 
-/// Describes an invalid `leader` node that keeps every node from leading, and what to do about it.
+/// Describes an invalid `leader` znode that prevents every node from leading, with a hint.
 fn blocked(path: &str, why: &str) -> Advice {
     Advice::new(
         &format!("{path} {why}, so no node can claim leadership"),
@@ -475,7 +472,7 @@ fn blocked(path: &str, why: &str) -> Advice {
     )
 }
 
-/// Describes that no further epoch is available, and what to do about it.
+/// Describes the exhaustion of epochs, with a hint.
 fn exhausted() -> Advice {
     Advice::new(
         &format!("the cluster has used its last epoch ({EPOCH_MAX})"),
@@ -483,7 +480,7 @@ fn exhausted() -> Advice {
     )
 }
 
-/// Describes the loss of the epoch node at `path`, and what to do about it.
+/// Describes the loss of the `epoch` znode at `path`, with a hint.
 fn wiped(path: &str) -> Advice {
     Advice::with_semicolon(
         &format!("{path} no longer exists: the ensemble was wiped"),
@@ -492,7 +489,7 @@ fn wiped(path: &str) -> Advice {
     )
 }
 
-/// Reads the members of the cluster, by the names of their ZooKeeper nodes. Takes those in `known` from there.
+/// Reads the members of the cluster by znode name, reusing the entries in `known`.
 pub(crate) async fn list_members(
     link: &Link,
     layout: &Layout,

@@ -14,17 +14,17 @@ use crate::exclusion::TlsState;
 use crate::identity::IdentityStore;
 use crate::rollback::Marks;
 
-/// Options for being a member of a cluster and taking part in its elections.
+/// Options for cluster membership and leader election.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Name of the node. If two running nodes have the same one, both can join. Components that start tasks tell them
-    /// apart by `incarnation`.
+    /// Name of the node. Two running nodes with the same name can both join; components that start tasks distinguish them by
+    /// `incarnation`.
     pub node: NodeId,
     /// Address at which other nodes reach this node's RPC server.
     pub address: String,
-    /// Labels of the node, by which tasks choose where to run.
+    /// Labels of the node, used for task placement.
     pub labels: BTreeMap<String, String>,
-    /// Random id of this run of the daemon. Every restart has another one.
+    /// Random ID of this run of the daemon. It changes with every restart.
     pub incarnation: Incarnation,
     /// Release of taskd that the node runs, for display.
     pub version: String,
@@ -34,34 +34,32 @@ pub struct Options {
     pub eligible: bool,
     /// Upper bound on the number of candidates for leadership. If there are more, the nodes that joined last withdraw.
     pub eligible_max: usize,
-    /// Time that a candidate has to claim leadership before the next in line may do so.
+    /// Time that a candidate has to claim leadership before the next candidate may do so.
     pub claim_grace: Duration,
-    /// Time in which a new leader has to start its work, or else it has to resign. It counts anew from each report of
-    /// [progress](crate::Handle::progress), within a bound. A resigning leader has as much time to end what it has
-    /// started.
+    /// Time within which a new leader must start serving, or else resign. Each [progress](crate::Handle::progress) report
+    /// restarts it, up to a limit. A resigning leader has the same time to stop its work.
     pub serve_deadline: Duration,
     /// Time for which a node may not claim leadership after it has failed as a leader.
     pub hold_down: HoldDown,
     /// Largest permitted difference between the clocks of this node and the ZooKeeper servers. If it is larger, the
     /// node leads only if no other can.
     pub clock_offset_max: Duration,
-    /// Upper bound on the time for opening the first session, and again on the time for joining the cluster.
+    /// Timeout for opening the first session, and separately for joining the cluster.
     pub join_deadline: Duration,
     /// Clock for all timers and leases.
     pub clock: SharedClock,
-    /// Seed for random ids and delays. Should be random itself, except in simulations.
+    /// Seed for random IDs and delays. Should itself be random, except in simulations.
     pub rng_seed: u64,
-    /// Storage of the node's identity: what it has to remember of its membership after a restart.
+    /// Storage for the node's identity, which is the membership state that must survive a restart.
     pub identity: Arc<dyn IdentityStore>,
-    /// Record of what the node has seen of the cluster, by which it detects a rollback. In memory only by default.
+    /// Record of the cluster history that the node has observed, used to detect a rollback. In memory only by default.
     pub marks: Arc<Marks>,
     /// Runtime that the ZooKeeper client runs on.
     pub runtime: Arc<coord::ClientRuntime>,
-    /// Id of the cluster that the node belongs to, if it is known. Otherwise the stored identity decides.
+    /// ID of the cluster that the node belongs to, if known. Otherwise the stored identity applies.
     pub expected_cluster: Option<ClusterId>,
-    /// True if none of the cluster's virtual IPs can be left on this machine from an earlier run; the default. Only
-    /// then does the node tell the others that it no longer holds any. Otherwise they wait until the earlier session
-    /// expires.
+    /// True (the default) if no virtual IP from an earlier incarnation can remain on this machine. Only then does the node delete
+    /// its stale holder znodes. Otherwise, other nodes wait until the earlier session expires.
     pub vips_gone: watch::Receiver<bool>,
     /// The node's TLS state, sent again at each reload. By default the node has no certificate.
     pub tls: watch::Receiver<Arc<TlsState>>,
@@ -106,19 +104,19 @@ impl Options {
             marks: Arc::default(),
             runtime,
             expected_cluster: None,
-            // The sender is dropped at once, and the channel keeps its value.
+            // The sender is dropped immediately, and the channel keeps its value.
             vips_gone: watch::channel(true).1,
             tls: watch::channel(Arc::default()).1,
             stalls: StallDetector::default(),
         }
     }
 
-    /// Time after which a ZooKeeper call for the election counts as failed.
+    /// Returns the timeout of a ZooKeeper call for the election.
     pub(crate) fn effect_deadline(&self) -> Duration {
         self.coord.call_deadline + Duration::from_millis(250)
     }
 
-    /// Upper bound on one attempt to join the cluster again, with a new session.
+    /// Returns the timeout of one attempt to rejoin the cluster with a new session.
     pub(crate) fn rejoin_deadline(&self) -> Duration {
         self.coord.session_timeout + self.coord.call_deadline * 5
     }

@@ -41,8 +41,8 @@ use crate::watchers::{self, Observation};
 /// Upper bound on queued observations of the cluster. If the queue is full, the tasks that watch ZooKeeper wait.
 const OBSERVATIONS_MAX: usize = 64;
 
-/// Number of running ZooKeeper calls from which on no further requests of the daemon are accepted. The election itself
-/// needs only a few calls at a time.
+/// Number of concurrent ZooKeeper calls at which the driver stops accepting the daemon's requests. The election itself needs only
+/// a few calls at a time.
 const TASKS_MAX: usize = 48;
 
 /// State of the background loop that keeps this node a member and takes part in the election.
@@ -52,14 +52,14 @@ pub(crate) struct Driver {
     inbox: Inbox,
     reported: ReportedState,
     marks: watch::Receiver<crate::rollback::Status>,
-    /// Readiness that the election was last told.
+    /// The readiness last reported to the election.
     ready: bool,
     election: Election,
     uuids: Uuids,
     held: Option<Held>,
     watchers: JoinSet<()>,
     leading: Option<Leading>,
-    /// The term of leadership that this node has, or has given up without having ended everything yet.
+    /// This node's current term, or the term that it resigned from while that term's work is still running.
     term: Option<Term>,
     claim_sent: Option<Instant>,
     tasks: JoinSet<TaskResult>,
@@ -67,8 +67,7 @@ pub(crate) struct Driver {
     replies: BTreeMap<u64, oneshot::Sender<Result<NodeId, HandoverError>>>,
     tickets: u64,
     members: Arc<BTreeMap<String, Member>>,
-    /// Nodes that have left the cluster and are remembered. Only kept up to date while this node leads, or members have
-    /// credentials for ZooKeeper.
+    /// Recorded nodes that have left the cluster. Updated only while this node leads, or members have ZooKeeper credentials.
     absent: Vec<AbsentNode>,
     outdated: OutdatedNodes,
     excluding: excluding::Excluding,
@@ -100,13 +99,13 @@ struct Leading {
     epoch: Epoch,
     lease: Lease,
     watchers: JoinSet<()>,
-    /// True if the cluster's data are protected, or are being protected.
+    /// True if the cluster's data is protected, or is being protected.
     protects: bool,
 }
 
 #[derive(Clone, Copy)]
 struct StopBy {
-    /// Time at which an orderly shutdown is cut short.
+    /// Time at which a graceful shutdown is aborted.
     soft: Timer,
     hard: Timer,
 }
@@ -121,8 +120,8 @@ pub(crate) enum TaskResult {
     NodesChanged,
     /// This node has published its TLS state, or announced a conflict of the given state.
     TlsWritten(Generation, Result<Option<excluding::Published>, PublishError>),
-    /// Paths of the ephemeral ZooKeeper nodes that belong to this session. The number says how often the member node
-    /// had been created again when the list was requested, which shows whether the list is outdated.
+    /// Paths of the ephemeral znodes that belong to this session. The number is the count of finished attempts to recreate the
+    /// member znode when the list was requested, which shows whether the list is stale.
     Own(Generation, u64, Vec<String>),
     AuditFailed(Generation),
     Restored(Generation, String, u64),
@@ -134,7 +133,7 @@ pub(crate) enum TaskResult {
 pub(crate) struct Listed {
     members: BTreeMap<String, Member>,
     tls_updates: Updates,
-    /// The term in which this node led when it made the list.
+    /// The term in which this node was the leader when it requested the list.
     leads: Option<Epoch>,
     absent: Option<Vec<AbsentNode>>,
 }
@@ -191,7 +190,7 @@ impl Driver {
         driver
     }
 
-    /// Runs until the quorum is stopped. `stop` delivers the time allowed for that.
+    /// Runs until the quorum is stopped. `stop` delivers the shutdown timeout.
     pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<Duration>) -> Report {
         let (clock, failpoints) = (self.options.clock.clone(), self.options.coord.failpoints.clone());
         failpoints.record(clock.now(), || "open quorum id=1".to_owned());
@@ -233,7 +232,7 @@ impl Driver {
         self.tasks.spawn(self.options.stalls.watch(what, work));
     }
 
-    /// Returns the time at which the loop has to continue, even if nothing happens before.
+    /// Returns the time at which the loop must wake up if no event arrives earlier.
     fn wake(&self) -> Timer {
         let now = Timer::now();
         // At least 1 ms, so that a deadline that cannot be acted on yet does not make the loop spin.
@@ -249,7 +248,7 @@ impl Driver {
             .fold(far, Timer::min)
     }
 
-    /// Passes an event to the election and carries out what it decides.
+    /// Passes an event to the election and executes the resulting effects.
     fn feed(&mut self, event: Event) {
         for effect in self.election.step(event, self.options.clock.now()) {
             self.perform(effect);
@@ -262,7 +261,7 @@ impl Driver {
 
     fn begin_stop(&mut self, within: Duration) {
         let now = Timer::now();
-        // The remaining time is for deleting the member node and closing the session.
+        // The remaining time is for deleting the member znode and closing the session.
         self.stop = Some(StopBy { soft: now + within.mul_f64(0.6), hard: now + within.mul_f64(0.95) });
         self.cancel.cancel();
         self.feed(Event::Stop);

@@ -1,4 +1,4 @@
-//! Errors of starting a quorum and of the requests to it.
+//! Errors from starting a quorum and from requests to it.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::record::{FEATURE_LEVEL, FORMAT};
 /// Reason why no ZooKeeper session could be opened at the start.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectFailure {
-    /// No attempt succeeded in time, or the last failure is one that a retry cannot overcome.
+    /// No attempt succeeded in time, or the last failure is permanent.
     #[error("failed to connect to ZooKeeper within {within:?}")]
     Failed {
         /// Time allowed for connecting.
@@ -31,7 +31,7 @@ pub enum ConnectFailure {
 /// closed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    /// No attempt succeeded in time, or the last failure is one that a retry cannot overcome.
+    /// No attempt succeeded in time, or the last failure is permanent.
     #[error("failed to join the cluster within {within:?}")]
     Failed {
         /// Time allowed for joining.
@@ -46,13 +46,13 @@ pub enum JoinFailure {
 }
 
 impl JoinFailure {
-    /// Returns whether somebody has to decide what to do, because a retry cannot help. The usual reason is that the
-    /// ZooKeeper servers contain another cluster than the one this node belongs to.
+    /// Returns whether the failure is permanent and requires an operator's intervention. The usual reason is that the ZooKeeper
+    /// servers contain a different cluster from the one that this node belongs to.
     pub fn is_foreign_cluster(&self) -> bool {
         matches!(self, Self::Failed { source, .. } if !source.is_transient())
     }
 
-    /// Returns the problem that a person has to solve before this node can join, and what to do.
+    /// Returns the problem that an operator must resolve before this node can join, with a hint.
     pub fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Failed { source, .. } => source.barrier(),
@@ -70,17 +70,17 @@ pub enum JoinError {
     /// A ZooKeeper call failed.
     #[error(transparent)]
     Call(CallError),
-    /// The ACLs of the cluster's data do not permit this node to use them.
+    /// The ACLs of the cluster's data deny access to this node.
     #[error("{}", self.advice())]
     Refused {
-        /// Path of the ZooKeeper node that this node may not use.
+        /// Path of the znode that this node may not access.
         path: String,
     },
-    /// There is no cluster yet, and servers that should form an ensemble serve alone. A cluster that was founded in one of
-    /// them would be lost to the nodes that reach another.
+    /// There is no cluster yet, and servers that should form an ensemble are running standalone. A cluster that was created on
+    /// one of them would be invisible to the nodes that connect to another.
     #[error("{}", alone(lone, named))]
     Alone {
-        /// The servers that have no other members.
+        /// The standalone servers.
         lone: Vec<Server>,
         /// All servers of the connect string.
         named: Vec<Server>,
@@ -88,7 +88,7 @@ pub enum JoinError {
     /// A write to ZooKeeper failed.
     #[error("failed to {what}")]
     Write {
-        /// What the write was for, as a noun: "the removal of PATH".
+        /// The failed operation, as a verb phrase: "remove PATH".
         what: String,
         /// Cause of the failure.
         #[source]
@@ -97,7 +97,7 @@ pub enum JoinError {
     /// The node's identity could not be read or stored durably.
     #[error("failed to store this node's identity in its data directory")]
     Identity(#[source] io::Error),
-    /// The ZooKeeper servers contain another cluster than the one that the node belongs to.
+    /// The ZooKeeper servers contain a different cluster from the one that the node belongs to.
     #[error("{}", self.advice())]
     Foreign {
         /// The cluster that the node belongs to.
@@ -115,7 +115,7 @@ pub enum JoinError {
         /// Path of the missing record.
         path: String,
     },
-    /// This release does not know the format of the cluster's data.
+    /// This release does not support the format of the cluster's data.
     #[error("{}", self.advice())]
     Format {
         /// Format of the cluster's data.
@@ -123,10 +123,10 @@ pub enum JoinError {
         /// Path of the cluster's record.
         path: String,
     },
-    /// The cluster uses features that this release does not know.
+    /// The cluster uses features that this release does not support.
     #[error("{}", self.advice())]
     Level {
-        /// [Level](proto::level) of the cluster, which stands for the features that it uses.
+        /// The cluster's [feature level](proto::level).
         found: u32,
         /// Path of the cluster's record.
         path: String,
@@ -136,7 +136,7 @@ pub enum JoinError {
     Garbage {
         /// Path of the record.
         path: String,
-        /// What is wrong with the record.
+        /// A description of the defect.
         reason: String,
     },
     /// The ZooKeeper servers grant only a short session timeout, which does not exceed the lease margin. No lease could
@@ -145,7 +145,7 @@ pub enum JoinError {
     TimeoutTooShort {
         /// The session timeout that the servers grant.
         negotiated: Duration,
-        /// The configured lease margin: the time by which a lease ends before the session could expire.
+        /// The configured lease margin: how much earlier than the session a lease expires.
         margin: Duration,
     },
     /// The attempt took longer than this time.
@@ -212,7 +212,7 @@ impl JoinError {
         }
     }
 
-    /// Returns true if a different cluster has taken the place of the node's own.
+    /// Returns true if a different cluster has replaced the node's own.
     pub const fn is_replaced(&self) -> bool {
         matches!(self, Self::Foreign { .. })
     }
@@ -227,7 +227,7 @@ impl JoinError {
             | Self::Write { .. }
             | Self::Deadline(_)
             | Self::Cancelled => true,
-            // A task can fill the disk, and the space returns when it ends.
+            // A task can fill the disk, and the space is freed when it finishes.
             Self::Identity(error) => {
                 matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             }
@@ -240,7 +240,7 @@ impl JoinError {
         }
     }
 
-    /// Returns the problem that a person has to solve before this node can join, and what to do.
+    /// Returns the problem that an operator must resolve before this node can join, with a hint.
     pub fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Refused { .. }
@@ -270,7 +270,7 @@ impl From<CallError> for JoinError {
     }
 }
 
-/// Names the servers that serve alone, and the command that makes them members of the ensemble of all `named` servers.
+/// Names the standalone servers, and the command that makes them members of the ensemble of all `named` servers.
 fn alone(lone: &[Server], named: &[Server]) -> Advice {
     // The setup command rejects other sizes, and assumes the default port.
     if !(3..=7).contains(&named.len()) || named.iter().any(|server| server.port != 2181) {
@@ -293,7 +293,7 @@ fn alone(lone: &[Server], named: &[Server]) -> Advice {
     )
 }
 
-/// Reason why a node's priority for leading could not be set.
+/// Reason why a node's election priority could not be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PriorityError {
     /// There is no member of this name, and no priority to change.
@@ -301,13 +301,13 @@ pub enum PriorityError {
     NoSuchNode {
         /// The unknown node.
         node: NodeId,
-        /// Names of the present members, separated by commas.
+        /// Names of the current members, separated by commas.
         members: String,
     },
-    /// Other nodes kept changing the priorities at the same time.
+    /// Other nodes repeatedly modified the priorities concurrently.
     #[error("the priorities were modified concurrently: check them and try again")]
     Contended,
-    /// Nobody knows whether the priority was set. Setting it again does no harm.
+    /// The priority may or may not have been set. Repeating the request is safe.
     #[error("the priority may or may not have been set: {0}")]
     Unknown(String),
     /// The priority was not set.
@@ -332,10 +332,10 @@ pub enum ForgetError {
         /// Names of the nodes that have left and can be removed, separated by commas.
         absent: String,
     },
-    /// Other nodes kept changing the list at the same time.
+    /// Other nodes repeatedly modified the list concurrently.
     #[error("the node list was modified concurrently: try again")]
     Contended,
-    /// Nobody knows whether the node was removed.
+    /// The node may or may not have been removed.
     #[error("the node may or may not have been removed: {0}; it is safe to retry the command")]
     Unknown(String),
     /// The list was not changed.
@@ -346,19 +346,19 @@ pub enum ForgetError {
     Stopped,
 }
 
-/// Reason why the cluster could not start to use the features of a new release.
+/// Reason why the cluster's feature level could not be raised.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
-    /// A node still runs a release that does not know the new features. The text says which, and what to do.
+    /// A node still runs a release that does not support the new level. The message names the node and suggests a fix.
     #[error("nothing was changed: {0}")]
     Behind(String),
-    /// Other nodes kept changing the cluster's record at the same time.
+    /// Other nodes repeatedly modified the cluster's record concurrently.
     #[error("the cluster record was modified concurrently: check its state and try again")]
     Contended,
-    /// Nobody knows whether the cluster uses the new features now. Repeating the request does no harm.
+    /// The level may or may not have been raised. Repeating the request is safe.
     #[error("the feature level may or may not have been raised: {0}; it is safe to retry the command")]
     Unknown(String),
-    /// The cluster goes on without the new features.
+    /// The level was not raised.
     #[error("nothing was changed: {0}")]
     Failed(String),
     /// This node no longer takes part in the cluster.

@@ -55,7 +55,7 @@ pub(crate) fn fill(view: &mut View, election: &Election, now: Instant) {
             let tries = election.generation().0.saturating_sub(known.last.0);
             Some(Sessionless { tries, ..known })
         }
-        // The first attempt to join again starts as soon as the session has ended.
+        // The first attempt to rejoin starts as soon as the session has ended.
         None => Some(Sessionless {
             since: now,
             tries: 1,

@@ -23,25 +23,23 @@ pub struct Handle {
     view: watch::Receiver<Arc<View>>,
     reported: Arc<watch::Sender<ReportedState>>,
     requests: mpsc::Sender<Request>,
-    /// Upper bound on waiting for the answer to a request.
+    /// Timeout for the response to a request.
     request_timeout: Duration,
 }
 
-/// What the rest of the daemon has last reported about this node. Only the newest reports are kept, so that nothing
-/// queues up.
+/// The daemon's latest reports about this node. Only the newest values are retained, so that nothing queues up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReportedState {
     pub(crate) readiness: Readiness,
-    /// Reason why this node must not lead at present, and has to give up leadership at once; `None` if it may lead.
+    /// Reason why this node must abandon leadership immediately and not lead for now; `None` if it may lead.
     pub(crate) given_up: Option<String>,
     pub(crate) serving: Option<Epoch>,
     /// Term for which progress was reported, and the number of reports.
     pub(crate) progress: Option<(Epoch, u64)>,
     pub(crate) ended: Option<Epoch>,
-    /// Reason for which the leader was asked to resign. The number grows with each request, so that a repeated one is
-    /// noticed.
+    /// Reason for the latest request to resign. The number increases with each request, so that a repeated one is detected.
     pub(crate) resign: Option<(u64, String)>,
-    /// Reason why the session must stay open at the end; `None` if it may be closed.
+    /// Reason why the session must stay open at shutdown; `None` if it may be closed.
     pub(crate) keep: Option<String>,
     pub(crate) reach: Option<Reach>,
     pub(crate) slow_link: bool,
@@ -98,14 +96,13 @@ impl Handle {
         (handle, Inbox { reported: inbox_reported, requests: inbox_requests })
     }
 
-    /// State of the cluster as this node knows it, now and as it changes.
+    /// Returns a receiver for this node's view of the cluster.
     pub fn view(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// Returns whether this node no longer takes part in the cluster. If nobody has stopped it, its background loop has
-    /// failed. The session then stays open until the process ends, so that no other node takes over what this one may
-    /// still be doing.
+    /// Returns whether this node no longer takes part in the cluster. Unless it was stopped, its background loop has failed. The
+    /// session then stays open until the process exits, so that no other node takes over work that may still be running here.
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
@@ -125,11 +122,10 @@ impl Handle {
         self.tell(|reported| reported.slow_link = is_slow);
     }
 
-    /// Gives up leadership at once. This node does not lead again before [`take_back`](Self::take_back) is called.
-    /// Meant for the case that a thread hangs, so that the node cannot end what it has started as the leader.
+    /// Abandons leadership immediately. This node does not lead again until [`take_back`](Self::take_back) is called. Intended
+    /// for a blocked thread, which prevents the node from stopping its work as the leader.
     ///
-    /// Another node may become the leader while all that is still running, so *the caller must have dropped the lease
-    /// flag before*.
+    /// Another node may become the leader while that work is still running, so *the caller must first drop the lease flag*.
     pub fn give_up(&self, why: impl Into<String>) {
         let why = why.into();
         self.tell(|reported| reported.given_up = Some(why));
@@ -140,8 +136,8 @@ impl Handle {
         self.tell(|reported| reported.given_up = None);
     }
 
-    /// Reports that this node still prepares its work as the leader of the term `epoch`, and has made progress since the
-    /// last report. That puts off the deadline by which it has to [serve](Self::serving), within a bound.
+    /// Reports that this node is still preparing to serve in the term `epoch`, and has made progress since the last report. This
+    /// extends the deadline by which it must [serve](Self::serving), up to a limit.
     pub fn progress(&self, epoch: Epoch) {
         self.tell(|reported| {
             let count = reported.progress.map_or(0, |(_, count)| count);
@@ -149,14 +145,13 @@ impl Handle {
         });
     }
 
-    /// Reports that this node has started its work as the leader of the term `epoch`. It has to do so in time, or it
-    /// has to resign.
+    /// Reports that this node has started serving as the leader of the term `epoch`. It must do so in time, or else it resigns.
     pub fn serving(&self, epoch: Epoch) {
         self.tell(|reported| reported.serving = reported.serving.max(Some(epoch)));
     }
 
-    /// Reports that everything which this node started as the leader of the term `epoch` has ended. The next leader can
-    /// only begin after this report, or after a deadline.
+    /// Reports that all of this node's work as the leader of the term `epoch` has stopped. The next term can begin only after
+    /// this report, or after a deadline.
     pub fn effects_ended(&self, epoch: Epoch) {
         self.tell(|reported| reported.ended = reported.ended.max(Some(epoch)));
     }
@@ -171,18 +166,18 @@ impl Handle {
         });
     }
 
-    /// Makes the node leave its ZooKeeper session open when it stops. Call this if something could not be ended that
-    /// must not run on two nodes at once. Leadership is given up all the same.
+    /// Makes the node leave its ZooKeeper session open when it stops. Call this if work that must not run on two nodes
+    /// concurrently could not be terminated. Leadership is still released.
     pub fn keep_session(&self, why: impl Into<String>) {
         let why = why.into();
         self.tell(|reported| reported.keep = Some(why));
     }
 
-    /// Hands leadership over to the node `to`, or to the next in line. Returns the node that leads afterwards.
+    /// Hands leadership over to the node `to`, or to the next candidate. Returns the new leader.
     ///
     /// # Errors
     ///
-    /// See [`HandoverError`]: the request was refused, or no node took over in time.
+    /// See [`HandoverError`]: the request was rejected, or no node took over in time.
     ///
     /// # Cancel safety
     ///
@@ -208,11 +203,11 @@ impl Handle {
             .await
     }
 
-    /// Lets the cluster use the features of a new release, by raising its [level](proto::level). Refused while any
-    /// member runs an older release.
+    /// Enables the features of a new release by raising the cluster's [level](proto::level). Rejected while any member runs an
+    /// older release.
     ///
-    /// Nodes of an older release that have left within the last day count as well, because they may return. `without`
-    /// names those to ignore. Repeating the request is safe.
+    /// Nodes of an older release that have left within the last day also count, because they may return. `without` names those to
+    /// ignore. Repeating the request is safe.
     ///
     /// # Errors
     ///
@@ -226,12 +221,12 @@ impl Handle {
         self.call(|reply| Request::FinishUpgrade { without, reply }, UpgradeError::Stopped, timeout).await
     }
 
-    /// Accepts the loss of data after a [`Rollback`](crate::Rollback). The nodes then resume automatically, once all
-    /// earlier attempts have ended. Changes nothing if no rollback is pending, and repeating the request is safe.
+    /// Accepts the loss of data after a [`Rollback`](crate::Rollback). The nodes then resume automatically, once all earlier
+    /// attempts have terminated. Changes nothing if no rollback is pending, and repeating the request is safe.
     ///
     /// # Errors
     ///
-    /// See [`VerifyError`]. The acceptance may have been committed all the same.
+    /// See [`VerifyError`]. The acceptance may still have been committed.
     ///
     /// # Cancel safety
     ///

@@ -1,5 +1,5 @@
-//! The identity that a node stores durably across restarts: its cluster, and the memberships that may have left
-//! ephemeral nodes behind.
+//! The identity that a node stores durably across restarts: its cluster, and the memberships that may have left ephemeral znodes
+//! behind.
 
 use std::fmt::Debug;
 use std::fs;
@@ -11,43 +11,42 @@ use election::MemberUuid;
 use proto::ClusterId;
 use serde::{Deserialize, Serialize};
 
-/// What a node has to remember of its membership after a restart, so that it finds its cluster again and cleans up what
-/// the last run left in ZooKeeper.
+/// The membership state that a node retains across restarts, so that it rejoins the same cluster and removes the znodes that its
+/// previous incarnation left behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Id of the node's cluster. The node refuses to join any other.
+    /// ID of the node's cluster. The node never joins any other.
     pub cluster: ClusterId,
     /// ZooKeeper session of the latest membership.
     pub session: SessionId,
-    /// Random id that marks the ZooKeeper nodes of the latest membership: it is part of their names.
+    /// Random ID of the latest membership, which is part of the names of its znodes.
     pub member_uuid: MemberUuid,
-    /// Earlier memberships whose ZooKeeper nodes may still exist, latest last.
+    /// Earlier memberships whose znodes may still exist, oldest first.
     #[serde(default)]
     pub earlier: Vec<MembershipId>,
 }
 
-/// Identifies the ZooKeeper nodes that an earlier run of this node has created.
+/// Identifies the znodes that an earlier membership of this node created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipId {
-    /// Session that created the nodes.
+    /// Session that created the znodes.
     pub session: SessionId,
-    /// Random id in the names of the nodes.
+    /// Random ID in the names of the znodes.
     pub member_uuid: MemberUuid,
 }
 
-/// Upper bound on the number of earlier memberships that are stored. The sessions of older ones have expired long
-/// before, and their ZooKeeper nodes with them.
+/// Upper bound on the number of stored earlier memberships. The sessions and znodes of older ones have long since expired.
 const EARLIER_MAX: usize = 16;
 
 impl Identity {
-    /// Returns all memberships whose ZooKeeper nodes may still exist, latest last.
+    /// Returns all memberships whose znodes may still exist, oldest first.
     pub(crate) fn memberships(&self) -> Vec<MembershipId> {
         let newest = MembershipId { session: self.session, member_uuid: self.member_uuid };
         self.earlier.iter().copied().chain([newest]).collect()
     }
 
-    /// Creates the identity to store when the membership `id` begins. `before` lists the earlier memberships whose
-    /// ZooKeeper nodes may still exist.
+    /// Creates the identity to store when the membership `id` begins. `before` lists the earlier memberships whose znodes may
+    /// still exist.
     pub(crate) fn beginning(cluster: ClusterId, id: MembershipId, mut before: Vec<MembershipId>) -> Self {
         before.retain(|other| *other != id);
         let surplus = before.len().saturating_sub(EARLIER_MAX);
@@ -56,7 +55,7 @@ impl Identity {
     }
 }
 
-/// Storage of a node's identity. Its methods may block on a disk, so they are called on a thread of their own.
+/// Storage for a node's identity. The methods may block on disk I/O, so they are called on a separate thread.
 pub trait IdentityStore: Debug + Send + Sync {
     /// Loads the identity. Returns `None` if none was ever stored.
     ///
@@ -65,11 +64,11 @@ pub trait IdentityStore: Debug + Send + Sync {
     /// Fails if the identity cannot be read. A damaged one is an error, never `None`.
     fn load(&self) -> io::Result<Option<Identity>>;
 
-    /// Replaces the stored identity. The new one is safely on disk when this returns.
+    /// Replaces the stored identity. The new one is durable when this returns.
     ///
     /// # Errors
     ///
-    /// Fails if the identity might get lost in a crash.
+    /// Fails if the identity could not be made durable.
     fn store(&self, identity: &Identity) -> io::Result<()>;
 }
 

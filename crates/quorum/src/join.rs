@@ -1,5 +1,5 @@
-//! Joining the cluster: opens a session, checks the cluster's record, removes what earlier memberships of this node
-//! have left, and creates the member node.
+//! Joining the cluster: opens a session, checks the cluster's record, removes the znodes of this node's earlier memberships, and
+//! creates the member znode.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(crate) struct Membership {
     pub(crate) member: OwnMember,
 }
 
-/// What is known about this node's membership, apart from its session.
+/// This node's membership, without its session.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnMember {
     pub(crate) cluster: ClusterSeen,
@@ -76,8 +76,7 @@ pub(crate) async fn connect(
     }
 }
 
-/// Joins the cluster, on `session` at first. Repeats failed attempts on new sessions until the join deadline has
-/// passed.
+/// Joins the cluster, initially on `session`. Retries on new sessions until the join deadline has passed.
 pub(crate) async fn join_first(
     options: &Options,
     session: Session,
@@ -96,7 +95,7 @@ pub(crate) async fn join_first(
             Err(error) => error,
         };
         let pause = backoff.next_delay();
-        // What a person has to solve is reported at once, and not at the deadline.
+        // A problem that requires an operator is reported immediately rather than at the deadline.
         if failure.barrier().is_some() || !failure.is_transient() || Deadline::now() + pause >= deadline {
             return Err(JoinFailure::Failed { within, source: failure });
         }
@@ -108,22 +107,21 @@ pub(crate) async fn join_first(
     }
 }
 
-/// Ids that one attempt to join the cluster uses.
+/// IDs that one attempt to join the cluster uses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JoinInputs {
-    /// Random id of the new membership.
+    /// Random ID of the new membership.
     pub(crate) uuid: MemberUuid,
-    /// Id to give to the cluster if it does not exist yet, because this node is its first.
+    /// ID for the cluster if it does not exist yet, because this is its first node.
     pub(crate) cluster: ClusterId,
-    /// Earlier session of this process, if something that it started as the leader may still be running. The ephemeral
-    /// nodes of this session are then left alone, so that no other node takes over.
+    /// Earlier session of this process, if its work as the leader may still be running. That session's ephemeral znodes are then
+    /// left in place, so that no other node takes over.
     pub(crate) fenced: Option<SessionId>,
 }
 
-/// Makes one attempt to join the cluster, which ends by `deadline`. Opens a session if none is given, and closes it on
-/// failure.
+/// Makes one attempt to join the cluster by `deadline`. Opens a session if none is given, and closes it on failure.
 ///
-/// Not cancel safe: dropping the future leaves the session open until this process ends. Use `cancel` instead.
+/// Not cancel safe: dropping the future leaves the session open until this process exits. Use `cancel` instead.
 pub(crate) async fn attempt(
     options: &Options,
     session: Option<Session>,
@@ -153,7 +151,7 @@ pub(crate) async fn attempt(
     match joined {
         Ok(member) => Ok(Membership { session, member }),
         Err(error) => {
-            // Closing also deletes the member node, if it was created. The session fences nothing yet.
+            // Closing also deletes the member znode, if it was created. The session fences nothing yet.
             if let Err(error) = session.close(options.coord.call_deadline).await {
                 tracing::warn!(%error, "cannot close the session after a failed join");
             }
@@ -185,7 +183,7 @@ async fn join(
     layout.ensure(link).await?;
     // Nothing uses the session before this, so no component acts on a state that this node knows to be rolled back.
     match (Verifier { options, layout: &layout, link, cluster: cluster.uuid }).checkpoint().await {
-        // A node that cannot record its evidence joins all the same, so that its status can report it.
+        // A node that cannot record its evidence still joins, so that its status can report it.
         Ok(()) | Err(VerifyError::Write(WriteError::Rejected { .. })) => {}
         Err(VerifyError::Call(error)) => return Err(error.into()),
         Err(error) => {
@@ -200,8 +198,7 @@ async fn join(
     for id in ended {
         end_predecessor(options, link, &layout, id).await?;
     }
-    // Stored before the node is created: if this process dies in between, the stored name belongs to no node, but no
-    // node is forgotten.
+    // Stored before the znode is created: a crash in between leaves a stored name without a znode, but never an untracked znode.
     let id = MembershipId { session: link.session_id(), member_uuid: uuid };
     store(options, disk, Identity::beginning(cluster.uuid, id, before)).await?;
 
@@ -210,8 +207,8 @@ async fn join(
     Ok(OwnMember { cluster, uuid, path, sequence, clocks })
 }
 
-/// Lock that is held while the identity is written to disk. A write goes on even if nobody waits for it any more, so
-/// the next one has to wait for this lock.
+/// Lock that is held while the identity is written to disk. A write continues even if its caller is cancelled, so the next one
+/// must wait for this lock.
 type Disk = Arc<Mutex<()>>;
 
 async fn load(options: &Options, disk: &Disk) -> Result<Option<Identity>, JoinError> {
@@ -262,8 +259,8 @@ async fn cluster(
     check_cluster(node.as_ref(), expected, path)
 }
 
-/// Fails if the server of this session may be one that serves alone, although the connect string names several. The next
-/// attempt may reach another one. Servers that do not say what they are pass.
+/// Fails if this session's server may be standalone although the connect string names several. The next attempt may reach another
+/// server. Servers that do not report their mode pass the check.
 async fn refuse_lone_servers(options: &Options, link: &Link) -> Result<(), JoinError> {
     let Ok(Hosts { servers: named, .. }) = options.coord.hosts.parse() else { return Ok(()) };
     if named.len() < 2 || !link.may_be_standalone().await? {
@@ -304,9 +301,8 @@ pub(crate) fn check_cluster(
     }
 }
 
-/// Deletes the ephemeral ZooKeeper nodes that an earlier run of this node has left. They are found by session and
-/// random id. The node's name would not do, because a cloned machine has the same. Whatever the earlier run had started
-/// must have ended before.
+/// Deletes the ephemeral znodes of an earlier membership of this node. They are identified by session and random ID rather than
+/// by node name, which a cloned machine shares. All work of the earlier membership must already have stopped.
 async fn end_predecessor(
     options: &Options,
     link: &Link,
@@ -330,10 +326,10 @@ async fn end_predecessor(
     end_vips(options, link, layout, id.session).await
 }
 
-/// Deletes what an earlier `session` of this node has recorded about virtual IPs.
+/// Deletes the virtual IP znodes of an earlier `session` of this node.
 ///
-/// If an address may be left on this machine, the record that this node holds it stays until that session expires.
-/// Until then, no other node takes the address.
+/// If an address may remain on this machine, its holder znode stays until that session expires. Until then, no other node takes
+/// the address.
 async fn end_vips(
     options: &Options,
     link: &Link,
@@ -379,8 +375,8 @@ async fn end_vips(
     Ok(())
 }
 
-/// Deletes the `leader` node if it belongs to `session`. Returns whether it did. Never hits the node of another leader,
-/// because the delete fails if the epoch has changed.
+/// Deletes the `leader` znode if it belongs to `session`, and returns whether it did. Never deletes another leader's znode,
+/// because the deletion fails if the epoch has changed.
 pub(crate) async fn delete_leader_of(
     options: &Options,
     link: &Link,
@@ -401,7 +397,7 @@ pub(crate) async fn delete_leader_of(
     Ok(true)
 }
 
-/// Deletes an ephemeral ZooKeeper node. Succeeds if it has disappeared already.
+/// Deletes an ephemeral znode. Succeeds if it no longer exists.
 pub(crate) async fn delete(
     options: &Options,
     link: &Link,
@@ -416,7 +412,7 @@ pub(crate) async fn delete(
     }
 }
 
-/// Path and sequence of the ZooKeeper node that makes this node a member.
+/// Path and sequence of this node's member znode.
 #[derive(Debug)]
 pub(crate) struct Created {
     pub(crate) path: String,
@@ -425,8 +421,8 @@ pub(crate) struct Created {
     clocks: Option<Compared>,
 }
 
-/// Creates the ZooKeeper node that makes this node a member of the cluster. Its name contains `uuid`, by which it is
-/// found again if the connection breaks before the answer arrives.
+/// Creates this node's member znode. Its name contains `uuid`, so that it can be found if the connection breaks before the
+/// response arrives.
 pub(crate) async fn create_member(
     options: &Options,
     link: &Link,
@@ -471,7 +467,7 @@ pub(crate) async fn create_member(
     Ok(created)
 }
 
-/// Random ids and numbers, which depend only on the seed so that simulations can be repeated.
+/// Generator of random IDs and numbers. They depend only on the seed, so that simulations are reproducible.
 #[derive(Debug)]
 pub(crate) struct Uuids(rand::rngs::StdRng);
 

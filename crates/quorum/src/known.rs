@@ -1,8 +1,7 @@
-//! The cluster's record of known nodes, which shows the nodes that are missing.
+//! The cluster's record of known nodes, from which missing nodes are reported.
 //!
-//! The record is stored in `<root>/nodes`. The leader enters members and notes when they disappear. A node that stops
-//! in an orderly way notes its own departure, because its member node disappears in the same way as that of a crashed
-//! node.
+//! The record is stored in `<root>/nodes`. The leader adds members and records when they disappear. A node that shuts down
+//! gracefully records its own departure, because its member znode disappears in the same way as that of a crashed node.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +15,15 @@ use crate::error::ForgetError;
 use crate::record::{decode_or_default, encode};
 use crate::view::Member;
 
-/// Time after which a node that has left the cluster is forgotten, in milliseconds: one week.
+/// Time after which a node that has left the cluster is purged from the record, in milliseconds (one week).
 const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Upper bound on the number of remembered nodes that have left; the oldest are forgotten first. Needed where machines
-/// come and go under ever new names.
+/// Upper bound on the number of recorded absent nodes; the oldest are purged first. Needed where machines are frequently replaced
+/// under new names.
 const GONE_MAX: usize = 200;
 
-/// Lowest [level](proto::level) of nodes that are remembered when they leave. Older releases do not record that they
-/// were stopped, so that a stop would look like a crash.
+/// Lowest [level](proto::level) of nodes whose departure is recorded. Older releases do not record a graceful shutdown, so it
+/// would look like a crash.
 const LEVEL_WITH_DEPARTURES: u32 = 2;
 
 /// Content of `<root>/nodes`: the members of the cluster, and the nodes that have left it recently.
@@ -38,14 +37,14 @@ pub(crate) struct KnownNodes {
 struct Known {
     address: String,
     incarnation: Incarnation,
-    /// When and how the node has left the cluster; `None` while it is a member.
+    /// The time and cause of the node's departure; `None` while it is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     gone: Option<Gone>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Gone {
-    /// Time at which the node left, in milliseconds since 1970.
+    /// Time at which the node left, in Unix milliseconds.
     since_ms: u64,
     /// True if the node was stopped, false if it disappeared, for example in a crash.
     stopped: bool,
@@ -84,7 +83,7 @@ impl KnownNodes {
         self.nodes.retain(|_, known| known.gone.is_none_or(|gone| gone.since_ms >= oldest));
     }
 
-    /// Returns the nodes that have left the cluster and are still remembered.
+    /// Returns the recorded nodes that have left the cluster.
     pub(crate) fn absent(&self) -> Vec<AbsentNode> {
         let absent = self.nodes.iter().filter_map(|(node, known)| {
             let Gone { since_ms, stopped } = known.gone?;
@@ -95,8 +94,8 @@ impl KnownNodes {
 }
 
 impl Calls {
-    /// Updates the record of known nodes from the present `members`. Returns the nodes that have left. `None` if the
-    /// update failed, for example because a term after `epoch` has begun.
+    /// Updates the record of known nodes from the current `members`. Returns the nodes that have left, or `None` if the update
+    /// failed, for example because a term after `epoch` has begun.
     pub(crate) async fn keep_nodes(
         &self,
         members: &BTreeMap<String, Member>,
@@ -125,7 +124,7 @@ impl Calls {
         Some(known.absent())
     }
 
-    /// Records that this node leaves the cluster because it was stopped, so that it is not taken for crashed.
+    /// Records this node's graceful shutdown, so that it is not reported as crashed.
     pub(crate) async fn record_departure(&self) -> Result<(), ForgetError> {
         let (me, now_ms) = (self.me(), self.options.clock.wall().0);
         let left = self.change_nodes(Vec::new(), |known| {
@@ -154,8 +153,8 @@ impl Calls {
         forgotten.await.map(drop)
     }
 
-    /// Changes the record of known nodes, and repeats that if another node changes it at the same time. The write fails
-    /// if one of the checks in `fence` does. Nothing is written if `change` has no effect.
+    /// Changes the record of known nodes, and retries after a concurrent modification. The write fails if one of the checks in
+    /// `fence` does. Nothing is written if `change` has no effect.
     async fn change_nodes(
         &self,
         fence: Vec<Op>,
@@ -234,7 +233,7 @@ mod tests {
         assert_eq!(absent(&known), []);
     }
 
-    /// Between its goodbye and its end it is still a member.
+    /// A node remains a member for a short time after it has recorded its departure.
     #[test]
     fn who_says_goodbye_is_stopped_until_another_life_begins() {
         let mut known = KnownNodes::default();

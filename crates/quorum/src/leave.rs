@@ -1,5 +1,4 @@
-//! The end of a membership: deletes the member node and closes the session, or abandons the session if it still fences
-//! something.
+//! Leaving the cluster: deletes the member znode and closes the session, or abandons the session if it still fences running work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,38 +13,38 @@ use crate::config::Options;
 use crate::driver::TaskResult;
 use crate::join;
 
-/// How a node has left the cluster.
+/// The outcome of leaving the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// The ZooKeeper session was closed, which removed all traces of the membership.
     Closed,
     /// There was no session to close.
     NoSession,
-    /// ZooKeeper did not confirm that the session is closed. It will expire by itself, and other nodes wait until then.
+    /// ZooKeeper did not confirm that the session is closed. Other nodes wait until it expires.
     Unconfirmed {
-        /// The cause, as text for people.
+        /// A human-readable description of the cause.
         why: String,
     },
-    /// Something that this node started as the leader is still running. The session stays open until the process ends,
-    /// so that no other node takes over before. End the process now.
+    /// Work that this node started as the leader is still running. The session stays open until the process exits, so that no
+    /// other node takes over earlier. The caller must exit the process now.
     Abandoned {
-        /// The cause, as text for people.
+        /// A human-readable description of the cause.
         why: String,
     },
 }
 
 impl Report {
-    /// Returns whether the node has left in an orderly way.
+    /// Returns whether the node has left gracefully.
     pub fn is_clean(&self) -> bool {
         matches!(self, Self::Closed | Self::NoSession)
     }
 }
 
-/// What is left to clean up when the background loop has ended.
+/// The resources to clean up after the background loop has exited.
 pub(crate) struct Remains {
     pub(crate) options: Arc<Options>,
-    /// Reason why the session must stay open until the process ends; `None` if it may be closed. The usual reason is
-    /// that something is still running which must not run on two nodes at once.
+    /// Reason why the session must stay open until the process exits; `None` if it may be closed. The usual reason is running
+    /// work that must not run on two nodes concurrently.
     pub(crate) keep: Option<String>,
     pub(crate) held: Option<(Session, Calls)>,
     pub(crate) lease: Option<Lease>,
@@ -54,7 +53,7 @@ pub(crate) struct Remains {
     pub(crate) hard: Instant,
 }
 
-/// Leaves the cluster and ends all background tasks, by the deadline `hard`.
+/// Leaves the cluster and stops all background tasks by the deadline `hard`.
 pub(crate) async fn leave(remains: Remains) -> Report {
     let Remains { options, keep, held, lease, mut tasks, mut watchers, hard } = remains;
     let keep = keep.filter(|_| !options.coord.failpoints.injects(Bug::CloseOnAbandon));
@@ -81,7 +80,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
                 if let Err(error) = calls.record_departure().await {
                     tracing::debug!(%error, "cannot record the graceful shutdown; this node will be reported as missing");
                 }
-                // Not necessary, but other nodes notice the departure sooner than by the end of the session.
+                // Optional, but other nodes detect the departure sooner than through the end of the session.
                 join::delete(&options, &calls.link, &calls.member.path, Vec::new()).await
             });
             let share = remaining(hard) / 2;
@@ -99,7 +98,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
             close(session, remaining(hard)).await
         }
     };
-    // A cancelled join closes its own session. Tasks that do not end in time are aborted.
+    // A cancelled join closes its own session. Tasks that do not finish in time are aborted.
     while let Ok(Some(done)) = timeout_at(hard, tasks.join_next()).await {
         if let Ok(TaskResult::Joined(_, Ok(membership))) = done {
             close(membership.session, remaining(hard)).await;
@@ -111,7 +110,7 @@ pub(crate) async fn leave(remains: Remains) -> Report {
 
 /// Closes a session and reports the result.
 pub(crate) async fn close(session: Session, within: Duration) -> Report {
-    // A session that this process has given up still exists on the server until its timeout.
+    // A session that this process has abandoned still exists on the server until its timeout.
     let over = session.link().state().borrow().ended();
     match session.close(within).await {
         Ok(()) => over.map_or(Report::Closed, |over| Report::Unconfirmed { why: over.to_string() }),

@@ -1,11 +1,11 @@
 //! Measures the difference between this node's wall clock and the coordination service's.
 //!
-//! Schedules use the leader's wall clock, so a node whose clock is wrong should not lead while another node can. No
-//! election and no lease depends on a wall clock: a wrong one only moves its node to the end of the line of candidates.
+//! Schedules use the leader's wall clock, so a node whose clock is skewed should not lead while another node can. Neither
+//! elections nor leases depend on a wall clock: skew only ranks a node last among the candidates.
 //!
-//! ZooKeeper records the time of each write. The first comparison uses the creation time of the member node, before the
-//! node becomes a candidate; later ones write to the node's own probe node. From the beginning of each comparison on, the
-//! boot clock, which cannot be set, shows whether the wall clock was.
+//! ZooKeeper records the time of each write. The first comparison uses the creation time of the member znode, before the node
+//! becomes a candidate; later ones write to the node's own probe znode. From the start of each comparison, steps of the wall
+//! clock are detected against the boot clock, which cannot be set.
 
 use std::future::Future;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -22,19 +22,17 @@ use crate::watchers::{Observation, Observations};
 /// gains or loses less than 0.1 s.
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// Interval of the comparisons while the clock is wrong. Not shorter, because all nodes use it at once if it is the
-/// ZooKeeper servers' clock that is wrong.
+/// Interval of the comparisons while the clock is skewed. It is not shorter because all nodes use it if the ZooKeeper servers'
+/// clock is the wrong one.
 const PERIOD_OFF: Duration = Duration::from_secs(30);
 
 /// Pause after a failed comparison. Short, because the clock may have been set since the last one that succeeded.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Interval of the check whether somebody has set this node's clock. It compares two clocks of the machine, so it costs
-/// nothing.
+/// Interval of the check for a step of this node's wall clock. The check compares two local clocks, so it is cheap.
 const STEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Smallest jump of this node's clock, in milliseconds, after which it is compared with that of the ZooKeeper servers
-/// at once.
+/// Smallest step of this node's clock, in milliseconds, that triggers an immediate comparison with the ZooKeeper servers.
 const STEP_MS_MIN: u64 = 1_000;
 
 /// Comparison of this node's clock with that of a ZooKeeper server.
@@ -46,7 +44,7 @@ pub(crate) struct Compared {
     pub(crate) setting: Setting,
 }
 
-/// Milliseconds by which this node's wall clock is ahead of its boot clock. Changes only if somebody sets the wall clock.
+/// Milliseconds by which this node's wall clock is ahead of its boot clock. Changes only when the wall clock is set.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting(i64);
 
@@ -62,13 +60,13 @@ impl Setting {
 /// possible.
 pub(crate) fn between(sent: WallMs, stamped_ms: i64, received: WallMs) -> i64 {
     let ahead = |wall: WallMs| i64::try_from(wall.0).unwrap_or(i64::MAX).saturating_sub(stamped_ms);
-    // Both orders are possible, as the clock may have been set back in between.
+    // Either timestamp can be the earlier one, because the clock may have been set back in between.
     let (least, most) = (ahead(sent).min(ahead(received)), ahead(sent).max(ahead(received)));
     0_i64.clamp(least, most)
 }
 
-/// Decides whether this node's clock is wrong. A wrong clock only counts as right again once it is well within the
-/// limit, so that the decision does not change all the time.
+/// Decides whether this node's clock is skewed. A skewed clock counts as correct again only once it is well within the limit, so
+/// that the decision does not flap.
 #[derive(Debug)]
 pub(crate) struct Offset {
     max: Duration,
@@ -80,7 +78,7 @@ impl Offset {
         Self { max, off_ms: None }
     }
 
-    /// Milliseconds by which this node's clock is ahead, or behind if negative. `None` if the clock counts as right.
+    /// Returns the milliseconds by which this node's clock is ahead (negative if behind), or `None` if it counts as correct.
     pub(crate) const fn off_ms(&self) -> Option<i64> {
         self.off_ms
     }
@@ -102,7 +100,7 @@ impl Offset {
     }
 }
 
-/// Compares the clocks of this node and the ZooKeeper servers at intervals, and at once if this node's clock was set.
+/// Compares the clocks of this node and the ZooKeeper servers periodically, and immediately after this node's clock was set.
 /// `known` is the comparison that was made when the node joined.
 pub(crate) async fn follow(
     calls: Calls,
@@ -129,8 +127,8 @@ pub(crate) async fn follow(
     .await;
 }
 
-/// Calls `compare` whenever the clocks are to be compared, until it breaks. It returns by how many milliseconds this node's
-/// clock is ahead, or `None` if that could not be determined.
+/// Calls `compare` whenever a comparison is due, until it returns `Break`. `compare` returns the milliseconds by which this
+/// node's clock is ahead, or `None` if that could not be determined.
 async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
     clock: &SharedClock,
     max: Duration,
@@ -151,7 +149,7 @@ async fn repeat<F: Future<Output = ControlFlow<(), Option<i64>>>>(
     }
 }
 
-/// Waits for `period`, or until this node's clock is not at `setting` any more.
+/// Waits for `period`, or until this node's clock has been stepped away from `setting`.
 async fn until_set(clock: &SharedClock, setting: Setting, period: Duration) {
     let start = clock.now();
     while clock.now().since(start) < period {
@@ -171,7 +169,7 @@ mod tests {
 
     use super::*;
 
-    /// A clock that somebody sets ahead, by so many milliseconds.
+    /// A clock that the test can set ahead by a number of milliseconds.
     #[derive(Debug)]
     struct Settable(TokioClock, AtomicU64);
 
@@ -189,7 +187,7 @@ mod tests {
     async fn clocks_are_compared_again_soon_after_a_step_and_after_a_failure() {
         let settable = Arc::new(Settable(TokioClock::start(), AtomicU64::new(0)));
         let clock: SharedClock = settable.clone();
-        // By how much the clock is set ahead while it is compared, what that finds, and the time until the next comparison.
+        // The clock's step during a comparison, the measured offset, and the time until the next comparison.
         let rows = [
             (0, Some(0), PERIOD),
             (STEP_MS_MIN - 100, Some(0), PERIOD),
@@ -219,7 +217,7 @@ mod tests {
             (1_000, 60_000, 70_000, 0),
             (61_000, 1_000, 61_005, 60_000),
             (1_000, 61_000, 1_005, -59_995),
-            // Set back in between: by the first it is ahead, by the second behind.
+            // The clock was set back in between: it is ahead by the first timestamp, and behind by the second.
             (9_000, 5_000, 1_000, 0),
             (0, i64::MAX, 0, -i64::MAX),
         ];

@@ -113,7 +113,7 @@ pub(crate) mod machine {
             Ok(Quorum { base, phase: Connected { session } })
         }
 
-        /// Ends the quorum at once, because nothing was started.
+        /// Stops immediately, because nothing was started.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Quorum<Stopped> {
             let _ = within;
@@ -122,21 +122,20 @@ pub(crate) mod machine {
     }
 
     impl Quorum<Connected> {
-        /// Joins the cluster, or founds it if this node is the first. Deletes what an earlier run of this node has left
-        /// in ZooKeeper.
+        /// Joins the cluster, or creates it if this node is the first. Deletes the znodes of this node's earlier incarnations.
         ///
-        /// *Everything that the earlier run had started must have ended before*, such as processes and virtual IPs,
-        /// because other nodes may take it over from then on. The caller must hold the lock of the data directory,
-        /// which proves that no earlier run goes on.
+        /// *All work of the earlier incarnation must already have stopped*, including its processes and virtual IPs, because
+        /// other nodes may then take it over. The caller must hold the lock of the data directory, which proves that no earlier
+        /// incarnation is still running.
         ///
         /// # Errors
         ///
-        /// Fails if the deadline has passed, the ZooKeeper servers contain another cluster than expected, or `cancel`
-        /// was cancelled. The session is closed.
+        /// Fails if the deadline has passed, the ZooKeeper servers contain an unexpected cluster, or `cancel` was cancelled. The
+        /// session is closed.
         ///
         /// # Cancel safety
         ///
-        /// Not safe: use `cancel` instead. Dropping the future leaves the session open until the process ends.
+        /// Not safe: use `cancel` instead. Dropping the future leaves the session open until the process exits.
         #[edge(to = Joined, fails = JoinFailure)]
         pub async fn join(self, cancel: CancellationToken) -> Result<Quorum<Joined>, JoinFailure> {
             let (base, membership) = self.base.join(self.phase.session, cancel).await?;
@@ -168,15 +167,14 @@ pub(crate) mod machine {
     }
 
     impl Quorum<Running> {
-        /// Leaves the cluster in an orderly way. If this node leads, it first waits until everything that it has
-        /// started as the leader has ended.
+        /// Leaves the cluster gracefully. If this node leads, it first waits until all of its work as the leader has stopped.
         ///
-        /// After 60 % of the time, the rest is cut short. If something is still running that must not run on two nodes
-        /// at once, the session stays open until the process ends. The [report](Quorum::report) tells.
+        /// The wait is aborted after 60% of the time. If work is still running that must not run on two nodes concurrently, the
+        /// session stays open until the process exits. See the [report](Quorum::report) for the outcome.
         ///
         /// # Cancel safety
         ///
-        /// Not safe: dropping the future leaves the session open until the process ends.
+        /// Not safe: dropping the future leaves the session open until the process exits.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Quorum<Stopped> {
             let Running { driver, stop } = self.phase;
@@ -186,12 +184,12 @@ pub(crate) mod machine {
     }
 
     impl Quorum<Stopped> {
-        /// Returns how the node has left the cluster.
+        /// Returns the outcome of leaving the cluster.
         pub fn report(&self) -> &Report {
             &self.phase.report
         }
 
-        /// Returns how the node has left the cluster.
+        /// Consumes the quorum and returns the outcome of leaving the cluster.
         pub fn into_report(self) -> Report {
             self.phase.report
         }

@@ -1,9 +1,9 @@
-//! Protects the cluster's data in ZooKeeper once every member has the same credentials, and says which ones keep it open.
+//! Protects the cluster's data in ZooKeeper once all members have the same credentials, and reports the nodes that prevent this.
 //!
-//! Members say in their records which credentials they have. As long as one of them has none, all create their nodes for
-//! everybody ([`coord::Protection`]). When the last one has got them, the leader closes `<root>/cluster`, by which the
-//! others do the same, and then everything that was written before. A node without credentials can no longer join from then
-//! on. So that none is locked out that was only forgotten, the leader also waits for nodes that are away.
+//! Each member's record identifies its credentials. While any member has none, all members create their znodes with an open ACL
+//! ([`coord::Protection`]). Once the last member has credentials, the leader restricts the ACL of `<root>/cluster`, which makes
+//! the others restrict their new znodes, and then the ACLs of all existing znodes. A node without credentials can no longer join
+//! after that. To avoid locking out a node that was merely overlooked, the leader also waits for absent nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use crate::known::KnownNodes;
 use crate::record::{CREDENTIALS_LEVEL, decode_or_default, encode};
 use crate::view::Member;
 
-/// What the record of a member says that keeps its data open on purpose, instead of its credentials.
+/// The value that a member publishes in place of its credentials' fingerprint if it deliberately leaves its data unprotected.
 const KEPT_OPEN: &str = "open";
 
-/// Field of the cluster's record that is there while an operator wants the data to be open.
+/// Field of the cluster's record that is present while an operator has removed the protection.
 const OPENED: &str = "opened";
 
 /// Pause before the leader tries again to protect the data.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Returns what the record of a member says about its credentials: 16 bits of their hash, enough to tell two passwords apart
-/// and too little to find one. `None` without credentials.
+/// Returns the fingerprint of the credentials for a member's record: 16 bits of their hash, enough to distinguish two passwords
+/// but too few to recover one. Returns `None` without credentials.
 pub(crate) fn fingerprint(options: &coord::Options) -> Option<String> {
     let (scheme, credentials) = options.auth.as_ref()?;
     if options.protection.is_kept_open() {
@@ -42,22 +42,22 @@ pub(crate) fn fingerprint(options: &coord::Options) -> Option<String> {
     Some(format!("{:02x}{:02x}", hash[0], hash[1]))
 }
 
-/// Returns whether the cluster's record `data` says that an operator has opened the cluster's data.
+/// Returns whether the cluster's record `data` shows that an operator has removed the protection.
 pub(crate) fn is_opened(data: &[u8]) -> bool {
     serde_json::from_slice::<Map<String, Value>>(data).is_ok_and(|record| record.contains_key(OPENED))
 }
 
-/// The nodes of a cluster, as far as they matter for its protection.
+/// The nodes that are relevant to the protection of the cluster's data.
 #[derive(Debug)]
 pub(crate) struct Nodes<'a> {
     pub(crate) members: Vec<&'a Member>,
-    /// Nodes that have left the cluster and may come back.
+    /// Nodes that have left the cluster and may return.
     pub(crate) away: Vec<NodeId>,
 }
 
-/// Names the nodes that could not read the cluster's data if they were protected, and what to do.
+/// Names the nodes that could not read the cluster's data if it were protected, with a hint.
 ///
-/// `None` if all could, and also if no member has credentials, since nobody wants any protection then.
+/// Returns `None` if all could, and also if no member has credentials, because protection is then not wanted.
 pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<Advice> {
     let (mut without, mut older, mut kept_open) = (Vec::new(), Vec::new(), Vec::new());
     let mut groups: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
@@ -119,16 +119,16 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<Advice> {
     None
 }
 
-/// Reason why the access to the cluster's data was not changed, or not everywhere.
+/// Reason why the ACLs of the cluster's data were not changed, or only in part.
 #[derive(Debug, thiserror::Error)]
 pub enum ProtectError {
-    /// Some node could not read the data afterwards. Nothing was changed.
+    /// A node would lose access to the data. Nothing was changed.
     #[error("nothing was changed: {0}")]
     Obstacle(String),
     /// There is no cluster below this root.
     #[error("no cluster found under {0}: check --coordination HOSTS/ROOT")]
     NoCluster(String),
-    /// The access to some nodes could not be changed.
+    /// The ACLs of some znodes could not be changed.
     #[error(transparent)]
     Access(#[from] AccessError),
     /// The cluster's record could not be written.
@@ -142,14 +142,14 @@ impl From<CallError> for ProtectError {
     }
 }
 
-/// Lets only clients with the credentials in `options` use the cluster's data. Refused if some node has others or none.
-/// Calls `told` with the progress.
+/// Restricts the cluster's data to clients with the credentials in `options`. Rejected if any node has different credentials or
+/// none. Calls `told` with the progress.
 ///
 /// # Errors
-/// See [`ProtectError`]. A repeated call goes on where this one has ended.
+/// See [`ProtectError`]. A repeated call resumes where this one stopped.
 ///
 /// # Cancel safety
-/// Safe: what is protected stays so.
+/// Safe: protected znodes remain protected.
 pub async fn protect(
     link: &Link,
     options: &coord::Options,
@@ -172,14 +172,14 @@ pub async fn protect(
     set_access(link, &layout, Access::Credentials, told).await
 }
 
-/// Lets every client of the ensemble use the cluster's data, until somebody calls [`protect`]. Needed before nodes go back
-/// to a release or a configuration without credentials. Calls `told` with the progress.
+/// Lets every client of the ensemble use the cluster's data, until [`protect`] is called. Required before nodes revert to a
+/// release or a configuration without credentials. Calls `told` with the progress.
 ///
 /// # Errors
-/// See [`ProtectError`]. A repeated call goes on where this one has ended.
+/// See [`ProtectError`]. A repeated call resumes where this one stopped.
 ///
 /// # Cancel safety
-/// Safe: what is open stays so.
+/// Safe: unprotected znodes remain unprotected.
 pub async fn unprotect(
     link: &Link,
     options: &coord::Options,
@@ -188,8 +188,8 @@ pub async fn unprotect(
     set_access(link, &Layout::of(options), Access::Everybody, told).await
 }
 
-/// Gives `access` to the cluster's record first, then tells all members to create their nodes with it, and then changes the
-/// nodes that exist.
+/// Applies `access` to the cluster's record, then notifies all members to use it for new znodes, and then applies it to the
+/// existing znodes.
 pub(crate) async fn set_access(
     link: &Link,
     layout: &Layout,
@@ -203,7 +203,7 @@ pub(crate) async fn set_access(
         let Some(node) = link.get(&path).await? else {
             return Err(ProtectError::NoCluster(layout.root().to_owned()));
         };
-        // Members notice that the record is written, even if it stays as it is.
+        // The write triggers the members' watches even if the content is unchanged.
         let data = with_access(&node.data, access);
         let ops = vec![Op::Set { path: path.clone(), data: data.clone(), version: Some(node.stat.version) }];
         let write = Write { ops, read_back: ReadBack::Data { path: path.clone(), data }, undo: Undo::Keep };
@@ -216,7 +216,7 @@ pub(crate) async fn set_access(
     Err(ProtectError::Record(WriteError::Unknown))
 }
 
-/// Notes in the cluster's record `data` whether an operator wants the cluster's data to be open.
+/// Returns the cluster's record `data`, updated to show whether an operator has removed the protection.
 fn with_access(data: &[u8], access: Access) -> Vec<u8> {
     let Ok(mut record) = serde_json::from_slice::<Map<String, Value>>(data) else { return data.to_vec() };
     match access {
@@ -226,8 +226,8 @@ fn with_access(data: &[u8], access: Access) -> Vec<u8> {
     encode(&record)
 }
 
-/// Protects the cluster's data as the leader does, until that has succeeded or somebody wants them to be open. Does nothing if
-/// they are protected already.
+/// Protects the cluster's data on the leader, and retries until that succeeds or an operator removes the protection. Does nothing
+/// if the data is already protected.
 pub(crate) async fn protect_until_done(link: Link, layout: Layout) {
     match open_node(&link, &layout).await {
         Ok(None) => return,

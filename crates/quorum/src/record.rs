@@ -13,8 +13,8 @@ use crate::exclusion::TlsState;
 /// Newest format of the cluster's data in ZooKeeper that this release supports. It also supports all older ones.
 pub const FORMAT: u32 = 2;
 
-/// Data format of a cluster that may still have nodes of releases before 0.2.0, which know no [levels](proto::level).
-/// Such nodes refuse to join if the format is any other.
+/// Data format of a cluster that may still have nodes of releases before 0.2.0, which predate [levels](proto::level). Such nodes
+/// do not join a cluster with any other format.
 pub(crate) const FORMAT_WITHOUT_LEVELS: u32 = 1;
 
 /// Highest [level](proto::level) that this release supports: the newest features that a cluster of such nodes can use.
@@ -26,40 +26,38 @@ pub(crate) const CREDENTIALS_LEVEL: u32 = 2;
 /// Content of `<root>/cluster`, which identifies the cluster. Created by its first node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRecord {
-    /// Id of the cluster.
+    /// ID of the cluster.
     pub uuid: ClusterId,
     /// Format of the cluster's data in ZooKeeper; see [`FORMAT`].
     pub format: u32,
-    /// Present [level](proto::level) of the cluster, which says which features it uses.
+    /// Current [level](proto::level) of the cluster, which determines the features that it uses.
     pub feature_level: u32,
 }
 
 impl ClusterRecord {
     /// Creates the record of a new cluster, which uses all features of this release from the start.
     ///
-    /// Nodes of older releases cannot join it. To found a cluster of mixed releases, start a node of the oldest one
-    /// first.
+    /// Nodes of older releases cannot join it. To create a cluster of mixed releases, start a node of the oldest one first.
     pub(crate) const fn new(uuid: ClusterId) -> Self {
         Self { uuid, format: FORMAT, feature_level: FEATURE_LEVEL }
     }
 }
 
-/// The record that identifies the cluster, after it was checked that this release supports the cluster's data format
-/// and features.
+/// The cluster's record, after verifying that this release supports its data format and feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterSeen {
     pub(crate) uuid: ClusterId,
     pub(crate) format: u32,
     pub(crate) level: u32,
-    /// True if an operator wants every client of the ensemble to be able to use the cluster's data.
+    /// True if an operator has opened the cluster's data to every client of the ensemble.
     pub(crate) opened: bool,
     /// True if the cluster was created from a snapshot.
     pub(crate) is_restored: bool,
-    /// Version of the record's ZooKeeper node, by which a write notices changes that other nodes have made.
+    /// Version of the record's znode, with which a write detects concurrent changes.
     pub(crate) version: i32,
 }
 
-/// Content of `<root>/members/_c_<uuid>-z-<sequence>`, the ZooKeeper node that makes a node a member of the cluster.
+/// Content of `<root>/members/_c_<uuid>-z-<sequence>`, the znode that makes a node a member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberRecord {
     pub(crate) node: NodeId,
@@ -84,46 +82,46 @@ const fn first_level() -> u32 {
     proto::level::FIRST
 }
 
-/// Content of `<root>/candidates/_c_<uuid>-<node>`, the ZooKeeper node that makes a member a candidate for leadership.
+/// Content of `<root>/candidates/_c_<uuid>-<node>`, the znode that makes a member a candidate for leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CandidateRecord {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) sequence: u64,
-    /// True if the node's clock is wrong. The node then leads only if no other can. Older releases ignore this field.
+    /// True if the node's clock is skewed. The node then leads only if no other can. Older releases ignore this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) clock_off: bool,
 }
 
-/// Content of `<root>/epoch`. The number of the present term is not in it, but is the version of the ZooKeeper node.
+/// Content of `<root>/epoch`. The current epoch is not in the content; it is the znode's version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EpochRecord {
     /// Node to which the last leader has handed over. Cleared when the next leader is elected.
     #[serde(default)]
     pub(crate) handover_to: Option<NodeId>,
-    /// Node that wrote the record, for people who look at it.
+    /// Node that wrote the record, for diagnostics.
     #[serde(default)]
     pub(crate) by: Option<NodeId>,
 }
 
-/// Content of `<root>/priority`: the priorities for leading that were set.
+/// Content of `<root>/priority`: the election priorities that were set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PriorityRecord {
     #[serde(default)]
     pub(crate) nodes: BTreeMap<NodeId, i32>,
 }
 
-/// Returns the name of a member's ZooKeeper node, without the sequence that the server appends.
+/// Returns the name of a member znode, without the sequence that the server appends.
 pub(crate) fn member_prefix(uuid: MemberUuid) -> String {
     format!("_c_{uuid}-z-")
 }
 
-/// Returns the name of a candidate's ZooKeeper node.
+/// Returns the name of a candidate znode.
 pub(crate) fn candidate_name(uuid: MemberUuid, node: &NodeId) -> String {
     format!("_c_{uuid}-{node}")
 }
 
-/// Returns the name of the report that belongs to the candidate's ZooKeeper node with this name.
+/// Returns the name of the report that belongs to the candidate znode with this name.
 pub(crate) fn report_name(candidate: &str) -> String {
     candidate.replacen("_c_", "_r_", 1)
 }
@@ -133,7 +131,7 @@ pub(crate) fn is_report(name: &str) -> bool {
     name.starts_with("_r_")
 }
 
-/// Returns the random id and the sequence in the name of a member's ZooKeeper node.
+/// Returns the random ID and the sequence in the name of a member znode.
 pub(crate) fn parse_member(name: &str) -> Option<(MemberUuid, i32)> {
     let (uuid, sequence) = name.strip_prefix("_c_")?.split_once("-z-")?;
     Some((uuid.parse().ok()?, sequence.parse().ok()?))
@@ -150,7 +148,7 @@ pub(crate) fn member_sequence(sequence: i32, czxid: i64) -> u64 {
     }
 }
 
-/// Splits the name of a candidate's ZooKeeper node into the membership's random id and the taskd node's name.
+/// Splits the name of a candidate znode into the membership's random ID and the node's name.
 pub(crate) fn parse_candidate(name: &str) -> Option<(MemberUuid, NodeId)> {
     let (uuid, node) = name.strip_prefix("_c_")?.split_once('-')?;
     Some((uuid.parse().ok()?, node.parse().ok()?))

@@ -1,6 +1,6 @@
 //! Publishes this node's [`Reach`] in ZooKeeper, and watches for the reports of other candidates.
 //!
-//! A report is an ephemeral znode beside its candidate's, so a survey finds it without a further call. Older releases ignore its name.
+//! A report is an ephemeral sibling of its candidate znode, so a survey finds it without another call. Older releases ignore it.
 
 use std::time::Duration;
 

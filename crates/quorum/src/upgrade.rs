@@ -1,9 +1,9 @@
 //! Finishes an upgrade: raises the cluster's level to that of the newest members, once all others support it.
 //!
-//! A node of a release without levels may join at any moment, and only the *format* of the cluster's record keeps it
-//! out. Therefore the record first gets a format that such releases refuse, then the members are listed again, and only
-//! then the level is raised. A node that has read the old format and was not listed yet reads the new one before it can
-//! claim a term. Every step is a conditional write, so concurrent or interrupted requests do no harm.
+//! A node of a release without levels may join at any moment, and only the *format* of the cluster's record excludes it. The
+//! record therefore first gets a format that such releases reject, then the members are listed again, and only then is the level
+//! raised. A node that has read the old format and was not listed yet reads the new one before it can claim a term. Every step is
+//! a conditional write, so concurrent or interrupted requests are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +24,12 @@ use crate::view::Member;
 /// Time for which a node that has left the cluster is expected to return without an upgrade.
 const OLDER_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Nodes of older releases that are members or were recently. They keep the cluster from using the features of this
-/// release.
+/// Current or recent members that run older releases. They prevent the cluster from using the features of this release.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OutdatedNodes(BTreeMap<NodeId, (MemberLevel, Instant)>);
 
 impl OutdatedNodes {
-    /// Updates the list from the present members of the cluster.
+    /// Updates the list from the current members of the cluster.
     pub(crate) fn see<'a>(&mut self, members: impl Iterator<Item = &'a Member>, now: Instant) {
         for member in members {
             if member.level < FEATURE_LEVEL {
@@ -54,7 +53,7 @@ pub(crate) fn level_of(member: &Member) -> MemberLevel {
     MemberLevel { node: member.node.clone(), release: member.version.clone(), level: member.level }
 }
 
-/// Next step on the way to the features of a new release.
+/// The next step in raising the cluster's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// The cluster uses all features that any member supports.
@@ -81,8 +80,8 @@ fn next(format: u32, levels: &Levels, away: bool) -> Step {
 }
 
 impl Calls {
-    /// Raises the cluster's level to the highest one that any member supports. Refused if another node does not support
-    /// it: a member, or one in `outdated` that has left recently and is not named in `without`.
+    /// Raises the cluster's level to the highest one that any member supports. Rejected if another node does not support it: a
+    /// member, or one in `outdated` that has left recently and is not named in `without`.
     pub(crate) async fn finish_upgrade(
         &self,
         outdated: &OutdatedNodes,
@@ -99,7 +98,7 @@ impl Calls {
             let was = *was.get_or_insert(seen.level);
             let mut members = self.members(Arc::default()).await.map_err(failed)?;
             if !members.values().any(|member| member.node == self.options.node) {
-                // This node's member node is missing and being created again.
+                // This node's member znode is missing and is being recreated.
                 members.insert(String::new(), self.me());
             }
             let levels = Levels { cluster: seen.level, members: members.values().map(level_of).collect() };
@@ -110,8 +109,8 @@ impl Calls {
                 Step::Done => return Ok(UpgradeFinished { level: seen.level, was, notes: Vec::new() }),
                 Step::Refuse => {
                     if seen.format == FORMAT && seen.level == proto::level::FIRST {
-                        // An earlier request has changed the format and was then refused or interrupted. Change it
-                        // back, so that older nodes can take part again. If that fails, the next request does it.
+                        // An earlier request changed the format and was then rejected or interrupted. Revert it, so that older
+                        // nodes can take part again. If that fails, the next request reverts it.
                         drop(self.rewrite(&data, seen, FORMAT_WITHOUT_LEVELS, seen.level).await);
                     }
                     return Err(UpgradeError::Behind(behind(&levels, &away)));
@@ -155,7 +154,7 @@ fn with(data: &[u8], record: ClusterRecord) -> Vec<u8> {
     encode(&fields)
 }
 
-/// Describes which nodes keep the cluster from using new features, and what to do about it.
+/// Describes the nodes that prevent the cluster from using new features, with a hint.
 fn behind(levels: &Levels, away: &[&MemberLevel]) -> String {
     let members = levels.below(levels.highest());
     if !members.is_empty() {
@@ -192,16 +191,16 @@ mod tests {
     #[test]
     fn the_level_rises_once_everybody_can_and_the_door_is_closed() {
         let rows = [
-            // format, level, members, somebody is away, what comes next
+            // format, level, members, whether an outdated node is absent, next step
             (1, 1, &[2, 2][..], false, Step::Close),
             (2, 1, &[2, 2], false, Step::Raise(2)),
             (2, 2, &[2, 2], false, Step::Done),
             (1, 1, &[2, 1], false, Step::Refuse),
             (2, 1, &[2, 1], false, Step::Refuse),
             (1, 1, &[2, 2], true, Step::Refuse),
-            // It slipped in while the level rose: it does not lead, and the level never sinks.
+            // An older node joined while the level was being raised: it cannot lead, and the level never decreases.
             (2, 2, &[2, 1], false, Step::Done),
-            // A later release is being brought in.
+            // A later release is being rolled out.
             (2, 2, &[3, 2], false, Step::Refuse),
         ];
         for (format, level, members, away, expected) in rows {

@@ -1,4 +1,4 @@
-//! Tasks that watch the session and nodes in ZooKeeper, and report changes with the generation of their session.
+//! Tasks that watch the session and znodes, and report changes with the generation of their session.
 
 use coord::{Lease, LeaseState, Link, LinkState};
 use election::{Generation, Seen};
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::calls::{Calls, leader_seen};
 use crate::offset;
 
-/// Change that was noticed in ZooKeeper or in this node's clock.
+/// A change that was observed in ZooKeeper or in this node's clock.
 #[derive(Debug)]
 pub(crate) enum Observation {
     Seen(Generation, Seen),
@@ -20,17 +20,14 @@ pub(crate) enum Observation {
     Reports(Generation),
     /// The record that identifies the cluster has changed, or was read for the first time.
     Cluster(Generation, Option<coord::Node>),
-    /// The clocks were compared. The number says by how many milliseconds this node's clock is ahead of the ZooKeeper
-    /// servers'.
+    /// The clocks were compared. Contains the milliseconds by which this node's clock is ahead of the ZooKeeper servers'.
     Clock(Generation, i64),
 }
 
-/// Channel for noticed changes. If it is full, the tasks that watch ZooKeeper wait, and then report only the newest
-/// state.
+/// Channel for observations. If it is full, the tasks that watch ZooKeeper wait, and then report only the newest state.
 pub(crate) type Observations = mpsc::Sender<Observation>;
 
-/// Starts to watch what every node has to know: its connection, the leader, the cluster's record and history, and the
-/// difference between the clocks.
+/// Starts the watches that every node needs: its connection, the leader, the cluster's record and history, and the clock offset.
 pub(crate) fn follow(
     tasks: &mut JoinSet<()>,
     calls: &Calls,
@@ -50,7 +47,7 @@ pub(crate) fn follow(
         let ours = calls.link.session_id();
         let mut leader = calls.link.follow_node(calls.layout.leader());
         while let Ok(node) = leader.next().await {
-            // If the node names no leader, the survey that follows reports the reason.
+            // If the znode is not a valid leader record, the following survey reports the reason.
             let seen = Seen::Leader(node.and_then(|node| leader_seen(&node, ours).ok()));
             if observations.send(Observation::Seen(generation, seen)).await.is_err() {
                 return;
@@ -61,7 +58,7 @@ pub(crate) fn follow(
     let mut cluster = link.follow_node(path);
     let cluster = async move {
         while let Ok(node) = cluster.next().await {
-            // The record is written whenever its ACL has changed. If that cannot be read, the next session does it.
+            // The record is written whenever its ACL changes. If the ACL cannot be read now, the next session reads it.
             if let Err(error) = link.learn_access().await {
                 tracing::warn!(%error, "cannot read the ACL of the cluster's data");
             }
@@ -73,7 +70,7 @@ pub(crate) fn follow(
     tasks.spawn(stalls.watch("cluster record watch", cluster));
 }
 
-/// Starts to watch what only the leader has to know: candidates, priorities and members.
+/// Starts the watches that only the leader needs: candidates, priorities and members.
 pub(crate) fn follow_as_leader(
     tasks: &mut JoinSet<()>,
     calls: &Calls,

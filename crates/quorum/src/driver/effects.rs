@@ -1,4 +1,4 @@
-//! Carries out the election's decisions.
+//! Executes the election's effects.
 
 use std::future::Future;
 
@@ -16,7 +16,7 @@ impl Driver {
                 self.call(Seen::SurveyFailed, |calls| async move { calls.survey().await });
             }
             Effect::Register { clock_off } => {
-                // A registration that timed out may still have been done. The next survey tells.
+                // A registration that timed out may still have been committed. The next survey shows whether it was.
                 self.call(Seen::Registered, move |calls| async move { calls.register(clock_off).await });
             }
             Effect::Withdraw => {
@@ -53,7 +53,7 @@ impl Driver {
             Effect::Audit => self.audit(),
             Effect::HandoverDone { ticket, outcome } => {
                 if let Some(reply) = self.replies.remove(&ticket) {
-                    // The caller may have given up.
+                    // The caller may have stopped waiting.
                     let _ = reply.send(outcome);
                 }
             }
@@ -68,7 +68,7 @@ impl Driver {
     ) {
         let generation = self.election.generation();
         let within = self.options.effect_deadline();
-        // Without a session there is no answer, and the election's own deadline applies.
+        // Without a session there is no response, and the election's own deadline applies.
         let Some(work) = self.calls().map(work) else { return };
         self.spawn("ZooKeeper request", async move {
             let seen = timeout(within, work).await.unwrap_or(failed);

@@ -17,7 +17,7 @@ const MEMBERS_SPREAD: Duration = Duration::from_secs(3);
 
 impl Driver {
     pub(super) fn feed_seen(&mut self, generation: Generation, seen: Seen) {
-        // Surveys count, too, so that the epoch is known as a floor even while there is no leader.
+        // Surveys also count, so that a lower bound on the epoch is known even while there is no leader.
         let epoch = match &seen {
             Seen::Leader(Some(leader)) => Some(leader.record.epoch),
             Seen::Surveyed(survey) if survey.obstacle.is_none() => Some(epoch_of(survey.epoch)),
@@ -80,7 +80,7 @@ impl Driver {
                 | TaskResult::AuditFailed(_)
                 | TaskResult::Nothing,
             ) => {}
-            // The election's own deadline replaces the missing answer.
+            // The election's own deadline handles the missing response.
             Err(error) if error.is_panic() => tracing::error!(%error, "a quorum request panicked"),
             Err(_) => {}
         }
@@ -127,7 +127,7 @@ impl Driver {
                     tracing::info!("cluster feature level changed from {} to {}", known.level, seen.level);
                 }
                 (calls.member.cluster, self.is_replaced) = (seen, false);
-                // Whether the data are protected may have changed too.
+                // The protection of the data may also have changed.
                 self.members_due = self.members_due.min(soon);
             }
             Err(error) => {
@@ -140,7 +140,7 @@ impl Driver {
     pub(super) fn take_reported(&mut self) {
         let next = self.inbox.reported.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.reported, next.clone());
-        // Handled first, because the reports that follow would otherwise pass for an orderly end of the term.
+        // Handled first, because the following reports would otherwise be treated as a graceful end of the term.
         if let Some(reason) = next.given_up.clone().filter(|_| before.given_up.is_none()) {
             self.feed(Event::GiveUp { reason });
         }

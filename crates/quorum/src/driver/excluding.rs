@@ -28,7 +28,7 @@ pub(super) struct Excluding {
     session: InSession,
 }
 
-/// The part of [`Excluding`] that begins anew with each session.
+/// The part of [`Excluding`] that is reset with each session.
 #[derive(Debug, Default)]
 struct InSession {
     updates: Updates,
@@ -37,7 +37,7 @@ struct InSession {
     /// True if the next listing began before this node's last write had finished, so that it may not show that write.
     is_outdated: bool,
     retry_at: Option<Timer>,
-    /// The last member znode and state of this node of which no other node remains to be notified.
+    /// The last member znode and state of this node that need no further announcement to other nodes.
     announced: Option<Published>,
     /// Watches on the members and their updates. Empty unless members conflict.
     watchers: JoinSet<()>,
@@ -51,7 +51,7 @@ impl Excluding {
         self.session.updates.clone()
     }
 
-    /// Returns `reported`, unless this node is excluded or has yet to check that in its present session.
+    /// Returns `reported`, unless this node is excluded or has not yet checked for exclusion in its current session.
     pub(super) fn restrict(&self, reported: Readiness) -> Readiness {
         match &self.exclusions.own {
             Some((own, _)) => Readiness::NotReady { why: format!("it {}", own.problem()) },

@@ -1,4 +1,4 @@
-//! Notices which nodes keep the cluster's data open to everybody, and protects the data once none does.
+//! Detects the nodes that prevent protecting the cluster's data in ZooKeeper, and protects the data once there are none.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use crate::protection::{Nodes, obstacle, protect_until_done};
 use crate::record::CREDENTIALS_LEVEL;
 
 impl Driver {
-    /// Judges the protection of the cluster's data by the members that were just listed. Protects the data if this node led in
-    /// the term `leads` when it made the list, and no node would be locked out.
+    /// Evaluates the protection of the cluster's data from the members that were just listed. Protects the data if this node
+    /// still leads in the term `leads`, in which it requested the list, and no node would be locked out.
     pub(super) fn protect_data(&mut self, leads: Option<Epoch>) {
         let Some(held) = &self.held else { return };
         let calls = &held.calls;
@@ -42,13 +42,13 @@ impl Driver {
         }
         leading.protects = true;
         let (link, layout) = (calls.link.clone(), calls.layout.clone());
-        // Ends with the term.
+        // Aborted when the term ends.
         let protecting = protect_until_done(link, layout);
         leading.watchers.spawn(self.options.stalls.watch("data protection", protecting));
     }
 
-    /// Returns the nodes that have to read the cluster's data. Nodes that are away matter only while the data are open: later they
-    /// are refused when they join, with what to do.
+    /// Returns the nodes that must be able to read the cluster's data. Absent nodes matter only while the data is unprotected;
+    /// afterward, their join is rejected with a hint.
     fn nodes(&self, is_open: bool) -> Nodes<'_> {
         let members: Vec<_> = self.members.values().collect();
         let levels = members.iter().copied().map(crate::upgrade::level_of);

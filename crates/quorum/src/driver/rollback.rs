@@ -22,7 +22,7 @@ impl Driver {
         }
     }
 
-    /// Tells the election if the node's readiness has changed.
+    /// Notifies the election if the node's readiness has changed.
     pub(super) fn update_readiness(&mut self) {
         let ready = self.readiness() == Readiness::Ready;
         if std::mem::replace(&mut self.ready, ready) != ready {

@@ -1,4 +1,4 @@
-//! Resources that the driver holds for a time: its session and, as the leader, its lease.
+//! Resources that the driver acquires and releases: its session and, as the leader, its lease.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::join::{self, JoinInputs, Membership};
 use crate::{reports, watchers};
 
 impl Driver {
-    /// Replaces the membership, and the ZooKeeper session with it, after this node has joined or joined again.
+    /// Replaces the membership and its ZooKeeper session after this node has joined or rejoined.
     pub(super) fn hold(&mut self, membership: Membership) {
         let Membership { session, member } = membership;
         let clocks = member.clocks;
@@ -83,7 +83,7 @@ impl Driver {
                 self.update_readiness();
                 self.feed_seen(generation, Seen::Joined { sequence });
             }
-            // The election has moved on since this attempt began, so its session is closed.
+            // This attempt has been superseded, so close its session.
             Ok(membership) => {
                 let within = self.options.coord.call_deadline;
                 self.spawn("session close", async move {

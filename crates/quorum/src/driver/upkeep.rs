@@ -1,4 +1,4 @@
-//! Periodic work of the driver: listing the members, and auditing the ephemeral nodes of its session.
+//! Periodic work of the driver: listing the members, and auditing the ephemeral znodes of its session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,13 @@ use super::{Driver, Listed, TaskResult};
 use crate::calls::Calls;
 use crate::join;
 
-/// Shortest interval at which the members are read although nothing has happened. Up to a third of it is added at
-/// random.
+/// Minimum interval at which the members are read in the absence of events. Up to a third of it is added as jitter.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(60);
 
-/// Tracks attempts to create this node's member node in ZooKeeper again after somebody has deleted it. Only one attempt
-/// runs at a time.
+/// Tracks attempts to recreate this node's member znode after it was deleted externally. Only one attempt runs at a time.
 ///
-/// A list of existing nodes that was requested before an attempt had ended may not contain the new node. It must not be
-/// used, because the node would be created twice.
+/// A list of znodes that was requested before an attempt finished may lack the new znode. It must not be used, because the znode
+/// would be created twice.
 #[derive(Debug, Default)]
 pub(super) struct Restore {
     pending: bool,
@@ -31,8 +29,8 @@ impl Restore {
         self.ended += 1;
     }
 
-    /// Returns whether a list of existing nodes is up to date. `asked` is the number of attempts that had ended when
-    /// the list was requested. The list is outdated if an attempt is running, or has ended since.
+    /// Returns whether a list of znodes is up to date. `asked` is the number of attempts that had finished when the list was
+    /// requested. The list is stale if an attempt is running or has since finished.
     fn settled(&self, asked: u64) -> bool {
         !self.pending && self.ended == asked
     }
@@ -45,7 +43,7 @@ impl Driver {
         Duration::from_millis(self.uuids.below(ms / 3))
     }
 
-    /// Repeats a failed check of this session's ephemeral nodes, once its time has come.
+    /// Retries a failed audit of this session's ephemeral znodes if the retry is due.
     pub(super) fn audit_if_due(&mut self) {
         if self.audit_due.is_some_and(|due| due <= Timer::now()) {
             self.audit_due = None;
@@ -59,7 +57,7 @@ impl Driver {
         }
         let Some(calls) = self.calls() else { return };
         self.members_pending = true;
-        // Randomised, so that many nodes do not list the members at the same moment.
+        // Randomized, so that many nodes do not list the members at the same moment.
         self.members_due = Timer::now() + MEMBERS_PERIOD + self.spread(MEMBERS_PERIOD);
         let (known, generation) = (self.members.clone(), self.election.generation());
         let leads = self.leading.as_ref().map(|leading| leading.epoch);
@@ -112,7 +110,7 @@ impl Driver {
         }
     }
 
-    /// Starts to check whether exactly the right ephemeral ZooKeeper nodes belong to this session.
+    /// Starts an audit, which checks that this session owns exactly the expected ephemeral znodes.
     pub(super) fn audit(&mut self) {
         let Some(calls) = self.calls() else { return };
         let (generation, asked) = (self.election.generation(), self.restore.ended);
@@ -127,14 +125,14 @@ impl Driver {
         });
     }
 
-    /// Creates this node's member node in ZooKeeper again if it is missing in `own`, and deletes ephemeral nodes that
-    /// should not exist. `own` lists those of this session.
+    /// Recreates this node's member znode if it is missing from `own`, and deletes unexpected ephemeral znodes. `own` lists the
+    /// znodes of this session.
     pub(super) fn audited(&mut self, generation: Generation, asked: u64, own: &[String]) {
         let Some(calls) = self.calls().filter(|_| generation == self.election.generation()) else { return };
         let (member, candidate) = (calls.member.path.clone(), calls.candidate_path());
         let (leader, members) = (calls.layout.leader(), calls.layout.members());
         let settled = self.restore.settled(asked);
-        // Do not create a node in an ensemble that does not hold this node's cluster.
+        // Do not create a znode in an ensemble that does not contain this node's cluster.
         let barred = self.election.survey().is_some_and(|survey| survey.obstacle.is_some());
         if !own.contains(&member) && settled && !self.left && self.stop.is_none() && !barred {
             self.restore.pending = true;
@@ -151,7 +149,7 @@ impl Driver {
             });
         }
         for path in own {
-            // Nodes of virtual IPs and of TLS states are audited by the code that holds them.
+            // The znodes of virtual IPs and of TLS states are audited by the code that owns them.
             let known = *path == member
                 || *path == calls.report_path()
                 || calls.layout.is_vip(path)

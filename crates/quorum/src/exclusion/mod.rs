@@ -146,7 +146,7 @@ impl Exclusion {
 /// The excluded members, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exclusions {
-    /// True once this node has read the members' TLS states for the first time. It must not accept tasks before.
+    /// True once this node has first read the members' TLS states. It must not accept tasks until then.
     pub is_known: bool,
     /// Exclusion of this node, and its start as Unix time in milliseconds.
     pub own: Option<(Exclusion, u64)>,

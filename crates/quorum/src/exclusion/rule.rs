@@ -17,7 +17,7 @@ use proto::NodeId;
 
 use super::{Cause, Exclusion, TlsState, TlsStep};
 
-/// A member with its present TLS state.
+/// A member with its current TLS state.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,

@@ -13,7 +13,7 @@ use crate::calls::{CONTENDED_MAX, Calls};
 use crate::record::{decode, encode};
 use crate::view::Member;
 
-/// The published updates, by the names of their znodes. `None` stands for an update that cannot be decoded.
+/// The published updates, by znode name. `None` represents an update that cannot be decoded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Updates(BTreeMap<String, Option<Arc<TlsState>>>);
 
@@ -39,7 +39,7 @@ impl Updates {
         self.0.range(prefix.clone()..).take_while(move |(name, _)| name.starts_with(&prefix))
     }
 
-    /// Returns the present state of a member. `None` if it has published none that this release can decode.
+    /// Returns the current state of a member, or `None` if it has published none that this release can decode.
     pub(crate) fn state(&self, member: &Member) -> Option<Arc<TlsState>> {
         self.of(&member.path).last().map_or(&member.tls, |(_, state)| state).clone()
     }

@@ -1,4 +1,4 @@
-//! Recovery from a rollback: records the operator's acceptance, and resumes the cluster once earlier attempts have ended.
+//! Recovery from a rollback: records the operator's acceptance, and resumes the cluster once earlier attempts have terminated.
 
 use coord::Op;
 use proto::millis;
@@ -40,8 +40,8 @@ impl Verifier<'_> {
         Err(VerifyError::Contended)
     }
 
-    /// Raises the epoch and permits elections again, if a rollback is accepted and all earlier attempts have ended. Several nodes
-    /// may do this at the same time, and any node can continue after an interruption.
+    /// Raises the epoch and permits elections again, if a rollback is accepted and all earlier attempts have terminated. Several
+    /// nodes may do this concurrently, and any node can continue after an interruption.
     pub(super) async fn resume_if_due(&self, mut stored: Stored) -> Result<(), VerifyError> {
         loop {
             let resumes_at = self.options.marks.rollback().and_then(|rollback| rollback.resumes_at);
@@ -51,7 +51,7 @@ impl Verifier<'_> {
             else {
                 return Ok(());
             };
-            // The epoch is the version of a ZooKeeper node, so each increment is a write.
+            // The epoch is the version of a znode, so each increment is a write.
             let missing = incident.next_epoch().0.saturating_sub(stored.now.epoch.0);
             if missing > 0 {
                 let increment = Op::Set { path: self.layout.epoch(), data: Vec::new(), version: None };

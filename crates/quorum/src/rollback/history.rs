@@ -7,7 +7,7 @@ use proto::{ClusterId, Epoch, Incarnation};
 use serde::{Deserialize, Serialize};
 
 /// Distance between the highest known epoch and the first one after a rollback. It covers the terms that only absent nodes have
-/// seen.
+/// observed.
 const EPOCH_LEAP: u64 = 1_000;
 
 /// Upper bound on the recorded terms, which keeps the record at about 6 KiB. A mark from before them is not compared.
@@ -21,7 +21,7 @@ pub(super) struct Position {
     /// Position of the newest segment, once `log` has stopped. Release 0.3.0 drops it from every record that it rewrites.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) tail: Option<u64>,
-    /// Id of the transaction that last wrote the cluster's configuration.
+    /// ID of the transaction that last wrote the cluster's configuration.
     pub(super) config: i64,
 }
 
@@ -50,7 +50,7 @@ impl TermStart {
     }
 }
 
-/// What a node has seen of its cluster.
+/// The newest state of its cluster that a node has observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) cluster: ClusterId,
@@ -68,7 +68,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Creates the mark of a node that has seen nothing. Every history contains it.
+    /// Creates the mark of a node that has observed nothing. Every history contains it.
     pub(super) fn new(cluster: ClusterId) -> Self {
         Self { cluster, epoch: Epoch(0), seen: Point::default(), term: None, fence_ms: 0, tolerance_ms: 0 }
     }
@@ -78,7 +78,7 @@ impl Mark {
         self.fence_ms.saturating_sub(self.tolerance_ms)
     }
 
-    /// Advances the mark to `now`, the present point of `history`.
+    /// Advances the mark to `now`, the current point of `history`.
     pub(super) fn advance(&mut self, history: &History, now: Point) {
         self.epoch = self.epoch.max(now.epoch);
         self.seen = now;
@@ -106,9 +106,9 @@ pub(super) struct Incident {
     pub(super) evidence: String,
     /// Highest epoch that any node has reported.
     epoch: Epoch,
-    /// Longest time that any node has reported for earlier attempts to end, in milliseconds.
+    /// Longest time that any node has reported for earlier attempts to terminate, in milliseconds.
     wait_ms: u64,
-    /// The same for attempts without a disconnect tolerance.
+    /// Like `wait_ms`, for attempts without a disconnect tolerance.
     ordinary_wait_ms: u64,
     /// Epoch to which the transaction that stopped the cluster raised it.
     pub(super) blocked_in: Epoch,
@@ -123,7 +123,7 @@ impl Incident {
         Self { evidence, ..Self::default() }
     }
 
-    /// Adds what one node knows: its highest epoch, and the time within which earlier attempts end, with and without their
+    /// Adds one node's data: its highest epoch, and the time within which earlier attempts terminate, with and without their
     /// disconnect tolerance.
     pub(super) fn include(&mut self, epoch: Epoch, wait: Duration, ordinary_wait: Duration) {
         // The cluster had resumed already, so this record was itself restored, and more is lost than the operator accepted.
@@ -185,7 +185,7 @@ impl History {
                 term.at.epoch
             ));
         }
-        // What later terms have written does not make up for what was lost before them.
+        // Writes of later terms do not compensate for data that was lost before them.
         let next = self.terms.iter().find(|term| term.at.epoch > epoch);
         let reached = next.map_or(now.position, |next| next.at.position);
         let log = reached.log.min(now.position.log);
@@ -282,7 +282,7 @@ mod tests {
         let backup = Stored::default().elect(1).write(9);
         let b = || backup.clone();
         let rows = [
-            // What the node has seen, what is stored, and the evidence.
+            // The state that the node has observed, the stored state, and the evidence.
             (
                 b().write(5),
                 b(),

@@ -28,7 +28,7 @@ const WAIT_PER_DRIFT: u32 = 1_000;
 /// Reason that is reported when [`DISK_WITHIN`] has passed.
 pub(super) const DISK_HANGS: &str = "the disk is not responding";
 
-/// A node's record of what it has seen of its cluster, by which it detects a rollback. The default is kept in memory only.
+/// A node's record of the cluster history that it has observed, used to detect a rollback. The default is kept in memory only.
 #[derive(Debug, Default)]
 pub struct Marks {
     /// Locked for the duration of a write, which continues even if its caller is cancelled.
@@ -43,7 +43,7 @@ pub struct Marks {
     pub(super) comparing: tokio::sync::Mutex<()>,
 }
 
-/// What the marks currently permit the node to do.
+/// The restrictions and permissions that currently follow from the node's marks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) rollback: Option<Rollback>,
@@ -90,9 +90,9 @@ impl State {
         }
     }
 
-    /// Records the longest tolerance of any unfinished task. A task finishes only after its attempts have ended, so a shorter
-    /// tolerance need not wait for the longer one to expire. The delay covers late responses, and the time that this node needs to
-    /// detect that the leader's state was rolled back.
+    /// Records the longest tolerance of any unfinished task. A task finishes only after its attempts have terminated, so a
+    /// shorter tolerance need not wait for the longer one to expire. The delay covers late responses, and the time that this node
+    /// needs to detect that the leader's state was rolled back.
     fn announced(&mut self, tolerance: Duration, now: Instant) {
         let Some(mark) = &mut self.mark else { return };
         let granted_ms = mark.granted_ms();
@@ -226,7 +226,7 @@ impl Marks {
             self.report(&Ok(()), false);
             return Ok(());
         };
-        // The lock comes back with the result, so that results are recorded in the order of the writes.
+        // The lock is returned with the result, so that results are recorded in the order of the writes.
         let (stored, _file) =
             blocking(move || Ok((file.as_mut().map_or(Ok(()), |file| file.store(mark)), file))).await?;
         if stored.is_ok() {
@@ -255,7 +255,7 @@ impl Marks {
         self.state.lock().mark.unwrap_or_else(|| Mark::new(cluster))
     }
 
-    /// Returns the time within which all attempts end after the last leader's lease has ended.
+    /// Returns the time within which all attempts terminate after the last leader's lease has expired.
     pub(super) fn wait(&self) -> Duration {
         self.with_drift(self.state.lock().mark.map_or(0, |mark| mark.fence_ms))
     }
@@ -270,7 +270,7 @@ impl Marks {
         fence.saturating_add(self.drift.max(fence / WAIT_PER_DRIFT))
     }
 
-    /// Advances the mark to `now`, the present point of a history that contains it.
+    /// Advances the mark to `now`, the current point of a history that contains it.
     pub(super) fn advance(&self, history: &History, now: Point) {
         if let Some(mark) = &mut self.state.lock().mark {
             mark.advance(history, now);

@@ -55,10 +55,10 @@ impl Rollback {
         line.ends_with(Self::COMMAND.trim_start_matches("taskd "))
     }
 
-    /// The words with which every description of a rollback begins.
+    /// The prefix of every description of a rollback.
     pub const PROBLEM: &str = "the cluster's state was rolled back";
 
-    /// Describes the rollback, without the remedy.
+    /// Describes the rollback, without the hint.
     pub fn problem(&self) -> String {
         format!("{} ({})", Self::PROBLEM, self.evidence)
     }

@@ -17,10 +17,10 @@ use crate::record::{decode_or_default, encode};
 /// Shortest interval between two updates of the mark while the task log grows. A rollback by less than this may go undetected.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 
-/// Pause before a new leader retries to record its term.
+/// Delay before a new leader retries recording its term.
 const OPEN_PAUSE: Duration = Duration::from_millis(100);
 
-/// Content of the persistent `leader` node, for people who inspect it.
+/// Content of the persistent `leader` znode, for operators who inspect it.
 const PLACEHOLDER: &[u8] =
     b"The cluster's state was rolled back. Do not delete this node; see: taskd cluster status";
 
@@ -42,7 +42,7 @@ pub enum VerifyError {
     /// The node's mark was not read in time.
     #[error("this node cannot read its rollback detection state: {DISK_HANGS}")]
     Disk,
-    /// Other nodes kept changing the same records.
+    /// Other nodes repeatedly modified the same records concurrently.
     #[error("the cluster's state was modified concurrently by other nodes")]
     Contended,
 }
@@ -158,7 +158,7 @@ impl Verifier<'_> {
         }
         match self.commit(&stored, &history, Vec::new()).await {
             Ok(()) => self.options.marks.advance(&history, stored.now),
-            // A full quota must not keep the cluster from having a leader, who may be able to free space.
+            // A full quota must not prevent the election of a leader, which may be able to free space.
             Err(error @ VerifyError::Write(WriteError::Rejected { .. })) => {
                 tracing::warn!(%error, "cannot record the term in the cluster's history");
             }
@@ -167,7 +167,7 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Like [`verify`](Self::verify), and returns the stored state. If that has a rollback, no node can lead.
+    /// Like [`verify`](Self::verify), but returns the stored state. If that has a rollback, no node can lead.
     pub(super) async fn compare(&self) -> Result<Stored, VerifyError> {
         let marks = &self.options.marks;
         let _comparing = marks.comparing.lock().await;
@@ -185,13 +185,13 @@ impl Verifier<'_> {
                 marks.clear();
                 return Ok(stored);
             };
-            // A deposed leader may grant until its lease ends, which is within the session timeout.
+            // A deposed leader may issue grants until its lease expires, which is within the session timeout.
             let [wait, ordinary_wait] = [marks.wait(), marks.ordinary_wait()]
                 .map(|wait| wait.saturating_add(self.link.session_timeout()));
             incident.include(mark.epoch, wait, ordinary_wait);
             let leader = self.link.exists(&self.layout.leader()).await?;
             let placeholder = leader.filter(|stat| stat.ephemeral_owner.is_none() && known.is_some());
-            // Somebody deleted the placeholder, and an earlier release has led since. The next round judges by the mark alone.
+            // The placeholder was deleted, and an earlier release has led since. The next iteration evaluates only the mark.
             let is_stale = placeholder.is_none() && known.is_some() && stored.now.epoch > incident.blocked_in;
             let ops = if let Some(stat) = placeholder {
                 let (session, connection) = (self.link.session_id(), stored.connection);
@@ -245,7 +245,7 @@ impl Verifier<'_> {
             self.options.marks.clear();
             return Err(VerifyError::Foreign);
         };
-        // A configuration that was deleted manually is no rollback, and gets a higher id when it is created again.
+        // A manually deleted configuration is not a rollback, and gets a higher ID when it is recreated.
         let config =
             config.map_or(self.options.marks.mark(self.cluster).seen.position.config, |stat| stat.mzxid);
         Ok(Stored {
@@ -269,8 +269,8 @@ impl Verifier<'_> {
         ops.push(set(leader, PLACEHOLDER));
         for service in self.link.children(&layout.vips()).await? {
             let Ok(service) = service.parse() else { continue };
-            // In every release, a term that cannot be decoded ends the holder's lease and makes the next holder wait for the
-            // longest grace. A missing term has the same effect.
+            // In every release, a term that cannot be decoded revokes the holder's lease and makes the next holder wait for the
+            // longest grace period. A missing term has the same effect.
             let term = layout.vip_term(&service);
             ops.extend(self.link.exists(&term).await?.map(|_| set(term, b"")));
         }

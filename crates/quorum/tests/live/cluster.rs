@@ -26,7 +26,7 @@ async fn three_nodes_elect_one_which_hands_over_and_yields_to_priority() {
     assert_eq!(view.seen_token.map(|token| token.epoch), Some(epoch));
     assert!(view.members.is_sorted_by_key(|member| member.sequence));
 
-    // Handover: refused without a gap, or done to the one that was named.
+    // A handover is either rejected without interrupting the term, or goes to the named node.
     let refused = nodes[(first + 1) % 3].handle.handover(None).await;
     assert_eq!(refused, Err(HandoverError::NotLeading { leader: Some(nodes[first].id.clone()) }));
     let refused = nodes[first].handle.handover(Some(id("n9"))).await;
@@ -41,7 +41,7 @@ async fn three_nodes_elect_one_which_hands_over_and_yields_to_priority() {
     println!("handover seen by all after {:?}", started.elapsed());
     assert!(second == target && later > epoch);
 
-    // Priority: whoever is set higher takes over by itself.
+    // A node with a higher priority takes over automatically.
     let refused = nodes[0].handle.set_priority(id("n9"), 5).await;
     assert!(matches!(refused, Err(PriorityError::NoSuchNode { .. })), "{refused:?}");
     let other = (second + 1) % 3;
@@ -64,7 +64,7 @@ async fn three_nodes_elect_one_which_hands_over_and_yields_to_priority() {
     assert_eq!(left_behind(&coordinator.hosts()).await, Vec::<String>::new());
 }
 
-/// What is left of members, candidates and leader.
+/// Returns the remaining member, candidate and leader znodes.
 async fn left_behind(hosts: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let options = options(hosts, "looker", dir.path());
@@ -82,7 +82,7 @@ async fn left_behind(hosts: &str) -> Vec<String> {
 async fn a_leader_that_is_cut_off_is_replaced_and_comes_back_as_a_follower() {
     let coordinator = harness::coordinator().await;
     let proxy = harness::Proxy::start(coordinator.hosts()).await;
-    // Its effects will not end for a while, too.
+    // This leader is partitioned below, and its work also keeps running for a while.
     let cut = Node::start(&proxy.hosts(), "n1").await;
     let (_, epoch) = leader(std::slice::from_ref(&cut)).await;
     let mut others = Vec::new();
@@ -111,7 +111,7 @@ async fn a_leader_that_is_cut_off_is_replaced_and_comes_back_as_a_follower() {
     assert!(later > epoch);
     cut.see("no session", |view| view.control.is_none() && view.member.is_none()).await;
 
-    // Back: a new session, but nothing but what is left of its old term until its effects have ended.
+    // After reconnecting, the node has a new session, but keeps resigning from its old term until that term's work has stopped.
     proxy.heal();
     proxy.cut();
     let view = cut.see("another session", |view| view.generation.0 > 1 && view.control.is_some()).await;
@@ -172,11 +172,11 @@ async fn who_does_not_serve_resigns_and_who_is_not_ready_never_leads() {
     let (again, later) = leader(&nodes).await;
     assert!(again == first && later.0 >= epoch.0 + 3, "{epoch} {later}");
     assert_eq!(nodes[first].view().terms.failed[&whose].count, 1);
-    // It cannot be asked for either.
+    // A handover to the held-down node is also rejected.
     let refused = nodes[first].handle.handover(Some(whose)).await;
     assert!(matches!(refused, Err(HandoverError::NotACandidate { .. })), "{refused:?}");
 
-    // Only the one that is not ready is left: nobody leads, and the view says why.
+    // Only the node that is not ready remains: there is no leader, and the view reports the reason.
     let unready = nodes.remove(third);
     for node in nodes {
         assert_eq!(node.stop().await.0, Report::Closed);

@@ -27,7 +27,7 @@ async fn join(
     (Node::start_in(options, dir).await, reload)
 }
 
-/// Waits until `node` knows of `count` exclusions. Requests no refresh, so that only a watch can cause that in time.
+/// Waits until `node` reports `count` exclusions. Requests no refresh, so that only a watch can deliver them in time.
 async fn sees_excluded(node: &Node, count: usize) {
     harness::until(&format!("{} sees {count} excluded", node.id), PATIENCE, async || {
         let known = node.view().exclusions.clone();

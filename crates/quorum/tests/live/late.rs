@@ -1,7 +1,6 @@
-//! Joins and claims that are executed when nobody waits for them any more, and an end whose effects go on.
+//! Joins and claims that are executed after their caller has timed out, and a shutdown while the term's work is running.
 //!
-//! As in `coord`, each scenario is a function of the faults that are switched on: it holds as it is, and notices what is
-//! planted.
+//! As in `coord`, each scenario takes the enabled faults as an argument: it passes without them, and detects a planted bug.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -16,13 +15,13 @@ use quorum::{Options, Readiness, Report};
 
 use crate::node::{Node, PATIENCE, id, leader, options};
 
-/// Longer than any cut of these scenarios, so that the connection comes back with the same session.
+/// Longer than any disconnection in these scenarios, so that the client reconnects with the same session.
 const LONG: Duration = Duration::from_secs(8);
 
-/// Until a session that came to nothing has expired, too.
+/// Long enough for an abandoned session to expire as well.
 const SETTLED: Duration = Duration::from_secs(25);
 
-/// Somebody who looks, without being part of the cluster.
+/// A ZooKeeper client that observes the cluster without being a member.
 struct Witness {
     session: Session,
     _dir: tempfile::TempDir,
@@ -40,13 +39,13 @@ impl Witness {
         self.session.link()
     }
 
-    /// The paths of everything that a session keeps alive, with that session.
+    /// Returns the paths of the leader, member and candidate znodes, each with its owning session.
     async fn ephemerals(&self) -> Vec<(String, Option<SessionId>)> {
         let link = self.link();
         link.sync("/").await.unwrap();
         let mut paths = vec!["/taskd/leader".to_owned()];
         for dir in ["/taskd/members", "/taskd/candidates"] {
-            // Before anybody has joined there is no such node.
+            // The directory does not exist until a node has joined.
             let names = link.children(dir).await.unwrap_or_default();
             paths.extend(names.into_iter().map(|name| format!("{dir}/{name}")));
         }
@@ -72,7 +71,7 @@ fn late_options(hosts: &str, name: &str, dir: &tempfile::TempDir, failpoints: &F
     options
 }
 
-/// What there is under the root, by kind, once it is exactly what these nodes know of.
+/// Waits until there is one leader, and the ephemeral znodes are exactly those that `nodes` know of.
 async fn nothing_else(witness: &Witness, nodes: &[Node]) -> Result<(), String> {
     let deadline = tokio::time::Instant::now() + SETTLED;
     loop {
@@ -100,14 +99,14 @@ async fn nothing_else(witness: &Witness, nodes: &[Node]) -> Result<(), String> {
     }
 }
 
-/// Whether the connection returns before its caller gives up.
+/// Whether the connection recovers before its caller times out.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Return {
     InTime,
     Late,
 }
 
-/// The answers are lost from the moment on when `trigger` has been created: whoever created it does not know.
+/// Stalls all responses once the znode `trigger` exists, so that its creator may not learn the result.
 async fn unanswered(failpoints: Failpoints, trigger: &str, back: Return) -> Result<Epoch, String> {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;
@@ -123,7 +122,7 @@ async fn unanswered(failpoints: Failpoints, trigger: &str, back: Return) -> Resu
         until("the moment", PATIENCE, async || witness.has(trigger).await.then_some(())).await;
         proxy.set(|faults| faults.to_client = Flow::Stall);
         if back == Return::Late {
-            // The client has given the silent connection up, long after its caller has the call, and tries again.
+            // Wait until the client abandons the silent connection and reconnects, long after its caller has timed out.
             let before = proxy.traffic().accepted;
             until("the client gives it up", PATIENCE, async || {
                 (proxy.traffic().accepted > before).then_some(())
@@ -144,8 +143,8 @@ async fn unanswered(failpoints: Failpoints, trigger: &str, back: Return) -> Resu
     Ok(epoch)
 }
 
-/// n0 leads and leaves. n1 is first in line, and its claim comes so late that its client has lost the connection, which
-/// it does not know; n2 claims meanwhile. Then n1 is back with the same session, and its claim is executed.
+/// n0 leads and leaves. n1 is the first candidate, but its claim is delayed until its client has lost the connection without
+/// noticing; n2 claims meanwhile. Then n1 reconnects with the same session, and its claim is executed.
 async fn claim_behind_another(failpoints: Failpoints) -> Result<(), String> {
     let coordinator = harness::coordinator().await;
     let proxy = Proxy::start(coordinator.hosts()).await;
@@ -191,7 +190,7 @@ async fn claim_behind_another(failpoints: Failpoints) -> Result<(), String> {
     Ok(())
 }
 
-/// A leader is stopped, and its effects do not end. Its session has to fence them for as long as its process lives.
+/// Stops a leader whose work keeps running. Its session must fence that work until the process exits.
 async fn stopped_with_living_effects(failpoints: Failpoints) -> Result<Report, String> {
     let coordinator = harness::coordinator().await;
     let witness = Witness::start(&coordinator.hosts()).await;
@@ -213,7 +212,7 @@ async fn stopped_with_living_effects(failpoints: Failpoints) -> Result<Report, S
     Ok(report)
 }
 
-/// Each ephemeral is there once, and known, after the answer to its creation was lost.
+/// Defines tests that each ephemeral znode exists once, and is tracked, after the response to its creation was lost.
 macro_rules! holds {
     ($($case:ident: $trigger:literal, $back:ident;)*) => {
         $(#[tokio::test]

@@ -1,4 +1,4 @@
-//! The phases of one node against a live coordination service: how it comes, how it goes, and what it refuses.
+//! The phases of one node against a live coordination service: joining, leaving, and the clusters that it rejects.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ async fn a_restarted_node_removes_its_old_session_nodes_and_leads_without_their_
     control.ensure(&layout.vip_term(&service)).await.unwrap();
     hold(&control, &vips).await;
     let [Node { quorum, dir, .. }] = nodes;
-    // As by kill -9, only worse: its session goes on pinging and would never expire.
+    // Like `kill -9`, except that the session keeps sending pings and would never expire.
     drop(quorum);
 
     let started = Instant::now();
@@ -159,7 +159,7 @@ async fn stop_abandons_the_session_under_living_effects_rather_than_release_thei
 
 #[tokio::test]
 async fn connecting_ends_by_its_deadline_or_when_cancelled() {
-    // A port that nobody listens on.
+    // A port without a listener.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&format!("127.0.0.1:{port}"), "n1", dir.path());
@@ -187,7 +187,7 @@ async fn more_nodes_than_eligible_max_do_not_stand() {
         options.eligible_max = 2;
         nodes.push(Node::start_in(options, dir).await);
     }
-    // The bound keeps the herd small; nodes that look at the same moment may pass it together.
+    // The limit is best effort: nodes that register concurrently may exceed it together.
     for node in &nodes[..2] {
         node.handle.set_ready(Readiness::Ready);
     }
@@ -229,7 +229,7 @@ async fn a_member_node_that_somebody_deleted_is_created_again() {
     assert_eq!(node.stop().await.0, Report::Closed);
 }
 
-/// Creates ephemerals.
+/// Creates ephemeral znodes at `paths`.
 async fn hold(link: &coord::Link, paths: &[String]) {
     for path in paths {
         let op = coord::Op::Create { path: path.clone(), data: Vec::new(), mode: coord::Mode::Ephemeral };
@@ -239,7 +239,7 @@ async fn hold(link: &coord::Link, paths: &[String]) {
     }
 }
 
-/// Whether they are all there; if not, none is.
+/// Returns whether all of the znodes exist. Panics if only some do.
 async fn held(link: &coord::Link, paths: &[String]) -> bool {
     link.sync("/").await.unwrap();
     let mut there = 0;
@@ -250,7 +250,7 @@ async fn held(link: &coord::Link, paths: &[String]) -> bool {
     there > 0
 }
 
-/// Somebody writes where only nodes should.
+/// Writes to the cluster's data from a client that is not a node.
 pub(crate) async fn vandalize(hosts: &str, ops: Vec<coord::Op>) {
     let dir = tempfile::tempdir().unwrap();
     let options = options(hosts, "vandal", dir.path());
@@ -273,7 +273,7 @@ async fn a_leader_node_that_nobody_holds_is_said_and_not_believed() {
     let [node] = nodes;
     assert_eq!(node.stop().await.0, Report::Closed);
 
-    // As a backup tool writes it back: a good record, and persistent.
+    // A valid but persistent record, as a backup tool would restore it.
     let record = format!(
         r#"{{"node":"n9","address":"n9:1","incarnation":"{0}","sequence":1,"epoch":{1},"uuid":"{0}"}}"#,
         "0".repeat(32),
@@ -320,7 +320,7 @@ async fn another_cluster_under_a_running_node_is_said_and_kept_out_of() {
     let nodes = [Node::start(&coordinator.hosts(), "n1").await];
     leader(&nodes).await;
     let me = nodes[0].view().me.clone().expect("it has joined");
-    // Somebody started anew below the same root, without stopping this node.
+    // Simulate a new cluster that is created under the same root while this node is running.
     let record = format!(r#"{{"uuid":"{}","format":1,"feature_level":1}}"#, "7".repeat(32));
     let ops = vec![
         coord::Op::Delete { path: me.path.clone(), version: None },
@@ -348,7 +348,7 @@ async fn another_cluster_under_a_running_node_is_said_and_kept_out_of() {
     assert_eq!(elected.len(), 1, "it leads no cluster that is not its own: {elected:?}");
 }
 
-/// Panics in whoever reads it, once it is told to.
+/// A clock that panics on every read once its flag is set.
 #[derive(Debug, Default)]
 struct Bomb(std::sync::atomic::AtomicBool);
 

@@ -1,4 +1,4 @@
-//! Servers that should form an ensemble, but serve alone. On addresses of a network of its own, so it needs root.
+//! Servers that should form an ensemble, but run standalone. The test uses a network namespace, so it requires root.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::{Node, options};
 
-/// Nobody serves at the other address, like a member that is not set up yet.
+/// No server listens on the other address, as with an ensemble member that is not set up yet.
 const LINES: &str = "link set lo up\naddress add 10.99.0.1/32 dev lo\naddress add 10.99.0.2/32 dev lo\n";
 
 #[test]
@@ -38,7 +38,7 @@ fn no_cluster_is_founded_in_one_of_several_servers() {
             "{failure:?}"
         );
 
-        // A cluster that exists is joined, wherever it is.
+        // An existing cluster is joined even on a standalone server.
         let founder = Node::start(&alone, "n2").await;
         let cluster = founder.see("its cluster", |view| view.cluster.is_some()).await.cluster;
         let joined = Node::start(&both, "n1").await;

@@ -1,4 +1,4 @@
-//! Nodes for the tests: a quorum with a small supervisor beside it, all in one process.
+//! Test nodes: each is a quorum with a small supervisor, and all run in one process.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// T, tick and margin of the tests: the smallest that ZooKeeper's test tick of 500 ms allows with some room.
+/// The session timeout, tick and margin are the smallest that ZooKeeper's test tick of 500 ms allows with some headroom.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(2_000);
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 static SEED: AtomicU64 = AtomicU64::new(1);
 
-/// What the supervisor of a node does.
+/// The behavior of a node's supervisor.
 #[derive(Debug)]
 pub(crate) struct Manner {
-    /// Its dispatcher comes to serve.
+    /// Whether the dispatcher starts serving after an election.
     pub(crate) serves: AtomicBool,
-    /// Its effects end when they should.
+    /// Whether the term's work stops after a resignation.
     pub(crate) ends: AtomicBool,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn options(hosts: &str, name: &str, dir: &std::path::Path) -> Options
 }
 
 impl Node {
-    /// Joins, and is ready.
+    /// Joins the cluster and reports readiness.
     pub(crate) async fn start(hosts: &str, name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = Self::start_in(options(hosts, name, dir.path()), dir).await;
@@ -80,7 +80,7 @@ impl Node {
         node
     }
 
-    /// Joins with these options; is not ready yet.
+    /// Joins the cluster with these options, without reporting readiness.
     pub(crate) async fn start_in(options: Options, dir: TempDir) -> Self {
         let (cancel, node) = (CancellationToken::new(), options.node.clone());
         let quorum = Quorum::new(options);
@@ -97,7 +97,7 @@ impl Node {
         self.handle.view().borrow().clone()
     }
 
-    /// The epoch in which it leads inside its lease and serves.
+    /// Returns the epoch in which this node is serving with a valid lease, if any.
     pub(crate) fn leads(&self) -> Option<Epoch> {
         let view = self.view();
         let serving = view.leader.as_ref().is_some_and(|leader| leader.node == self.id && leader.serving);
@@ -107,7 +107,7 @@ impl Node {
         }
     }
 
-    /// Waits for a view, asking for it as `taskd cluster status` does.
+    /// Waits for a matching view, requesting refreshes as `taskd cluster status` does.
     pub(crate) async fn see(&self, what: &str, mut wanted: impl FnMut(&View) -> bool) -> Arc<View> {
         let mut asked = Instant::now();
         self.handle.refresh();
@@ -122,7 +122,7 @@ impl Node {
         .await
     }
 
-    /// Stops in an orderly way. Returns how it ended, and in which epochs it was elected.
+    /// Stops gracefully. Returns the report, and the epochs in which the node was elected.
     pub(crate) async fn stop(mut self) -> (Report, BTreeSet<Epoch>) {
         self.handle.set_ready(Readiness::NotReady { why: "the test ends".into() });
         let report = self.quorum.stop(Duration::from_secs(5)).await.into_report();
@@ -131,7 +131,7 @@ impl Node {
     }
 }
 
-/// As `taskd`'s supervisor: serves when elected, ends effects when resigning. Returns the epochs of its terms.
+/// Imitates `taskd`'s supervisor: serves when elected, and stops the term's work when resigning. Returns the epochs of its terms.
 async fn supervise(handle: Handle, manner: Arc<Manner>, stop: CancellationToken) -> BTreeSet<Epoch> {
     let mut elected = BTreeSet::new();
     let mut view = handle.view();
@@ -157,7 +157,7 @@ async fn supervise(handle: Handle, manner: Arc<Manner>, stop: CancellationToken)
     }
 }
 
-/// Waits until exactly one leads and serves, and everybody else agrees on it. Returns its index and epoch.
+/// Waits until exactly one node is the serving leader and all nodes agree. Returns its index and epoch.
 pub(crate) async fn leader(nodes: &[Node]) -> (usize, Epoch) {
     harness::until("one node leads and all agree", PATIENCE, async || agreed(nodes)).await
 }

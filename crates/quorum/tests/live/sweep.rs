@@ -1,5 +1,5 @@
-//! Connecting, joining and leaving, given up at every await point: a session that nobody wants is closed, one that could
-//! fence something is abandoned, and the node's next life removes what the abandoned one owns.
+//! Cancels connecting, joining and leaving at every await point. An unused session is closed, one that could fence running work
+//! is abandoned, and the node's next incarnation removes the abandoned session's znodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::node::{PATIENCE, options};
 
-/// Long enough to tell what was closed from what expired.
+/// A session timeout that is long enough to distinguish a closed session from an expired one.
 const LONG: Duration = Duration::from_secs(10);
-/// Where it makes no difference: a close that was dropped may not have said goodbye.
+/// A session timeout for cases where either is acceptable: a dropped close may not have reached the server.
 const SHORT: Duration = Duration::from_secs(2);
-/// What is closed is gone long before the one, and what is left to expire soon after the other.
+/// The deadline for sessions to disappear: before `LONG` expires, and well after `SHORT` does.
 const CLOSED: Duration = Duration::from_secs(8);
 const STOP: Duration = Duration::from_secs(5);
 
@@ -26,14 +26,14 @@ enum Way {
     Drop,
 }
 
-/// What is given up.
+/// The operation to interrupt.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Connect,
     Join,
 }
 
-/// One life of a node, in a directory that its lives have in common.
+/// The data directory and the keeper that a node's incarnations share.
 struct TestNode {
     dir: tempfile::TempDir,
     keeper: Keeper,
@@ -54,7 +54,7 @@ impl TestNode {
         options
     }
 
-    /// Neither a session, nor an ephemeral, nor a task, nor half a file.
+    /// Asserts that no session, ephemeral znode, task or partially written file remains.
     async fn nothing_is_left(&self, runtime: &Arc<coord::ClientRuntime>, when: &str) {
         assert!(runtime.shutdown(PATIENCE).await, "{when}: the client's thread goes on");
         self.keeper_has(0, runtime, 0, when).await;
@@ -66,7 +66,7 @@ impl TestNode {
         .await;
     }
 
-    /// So many ephemerals, and no session that nobody keeps alive: `own` and those that an earlier life abandoned.
+    /// Waits until the keeper has `ephemerals` ephemeral znodes, and only `own` sessions plus those that `earlier` keeps alive.
     async fn keeper_has(&self, own: usize, earlier: &coord::ClientRuntime, ephemerals: usize, when: &str) {
         until(&format!("{own} sessions, {ephemerals} ephemerals: {when}"), CLOSED, async || {
             let expected = Alive { sessions: own + earlier.live(), ephemerals };
@@ -84,7 +84,7 @@ impl TestNode {
         );
     }
 
-    /// The node's next life becomes a member and finds nothing of an earlier one; its own end is clean.
+    /// Asserts that the node's next incarnation joins, leaves no znodes of an earlier one, and stops cleanly.
     async fn next(&self, earlier: &coord::ClientRuntime, when: &str) {
         let joined = joined(self.options()).await;
         self.keeper_has(1, earlier, 1, when).await;
@@ -100,7 +100,7 @@ async fn joined(options: Options) -> Quorum<Joined> {
     connected.join(cancel).await.unwrap()
 }
 
-/// Gives one step up at each of its points; how often that was.
+/// Interrupts `step` at each of its await points, and returns the number of runs.
 async fn give_up(step: Step, way: Way, moment: Moment) -> u32 {
     for point in 0.. {
         let when = format!("{step:?}, {way:?} at {point}, {moment:?}");
@@ -141,7 +141,7 @@ async fn give_up(step: Step, way: Way, moment: Moment) -> u32 {
                     None => {}
                 }
                 if dropped {
-                    // As documented: abandoned, until this process ends.
+                    // As documented, the session is abandoned until this process exits.
                     assert_eq!(runtime.live(), 1, "{when}");
                     until("its last write is over", PATIENCE, async || {
                         (Arc::strong_count(&identity) == 1).then_some(())
@@ -162,7 +162,7 @@ async fn give_up(step: Step, way: Way, moment: Moment) -> u32 {
     unreachable!("a future ends");
 }
 
-/// What came out, unless it was dropped, and whether it was disturbed.
+/// Returns the future's output, unless it was dropped, and whether it was interrupted.
 async fn disturb<F: Future>(
     point: u64,
     way: Way,
@@ -204,7 +204,7 @@ async fn joining_can_be_given_up_at_every_await_point() {
     give_up_all(Step::Join, 40).await;
 }
 
-/// In each of the phases that can be stopped, leading included.
+/// Covers a running node both as a follower and as the leader.
 #[tokio::test]
 async fn leaving_can_be_dropped_at_every_await_point() {
     let mut combinations = 0;

@@ -1,4 +1,4 @@
-//! A cluster of an earlier release is upgraded: its level rises once every member can, and whoever cannot stays out.
+//! Upgrades of a cluster: its level is raised once every member supports it, and nodes that do not support it are excluded.
 
 use clock::BootClock;
 use quorum::{FEATURE_LEVEL, JoinError, JoinFailure, Quorum, UpgradeError};
@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use crate::life::{persistent, vandalize};
 use crate::node::{Node, PATIENCE, leader, options};
 
-/// The record as a release wrote it that knew no levels.
+/// Returns the cluster's record as written by a release that predates levels.
 fn founded_before() -> String {
     format!(r#"{{"uuid":"{}","format":1,"feature_level":1}}"#, "7".repeat(32))
 }
@@ -21,7 +21,7 @@ fn at_level(level: u32) -> Vec<coord::Op> {
 async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
     let coordinator = harness::coordinator().await;
     let hosts = coordinator.hosts();
-    // A member of a release that says no level.
+    // A member whose release announces no level.
     let old = format!("/taskd/members/_c_{}-z-0000000007", "9".repeat(32));
     let record = format!(
         r#"{{"node":"n9","incarnation":"{}","address":"n9:1","labels":{{}},"version":"0.1.0"}}"#,
@@ -50,7 +50,7 @@ async fn the_level_rises_under_a_leader_once_nobody_is_behind() {
     for node in &nodes {
         node.see("the new level", |view| view.level == FEATURE_LEVEL).await;
     }
-    // Twice is once, whoever is asked, and nobody's term ends for it.
+    // The request is idempotent on any node, and does not end the leader's term.
     let again = nodes[0].handle.finish_upgrade(vec![]).await.unwrap();
     assert_eq!((again.was, again.level), (FEATURE_LEVEL, FEATURE_LEVEL));
     assert_eq!(leader(&nodes).await, led);
