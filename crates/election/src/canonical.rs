@@ -1,7 +1,7 @@
-//! Canonical form of an [`Election`], by which a model checker recognizes states that differ only in time.
+//! The canonical form of an [`Election`], with which a model checker recognizes states that differ only in time.
 //!
-//! The election only uses differences between instants and the `now` of [`Election::step`], and each rule looks back over a
-//! limited span. So all instants can be shifted together, and those further back than any rule looks can be moved closer.
+//! The election only uses differences between instants and the `now` of [`Election::step`], and each rule considers a limited
+//! span of the past. All instants can therefore be shifted together, and those older than any span can be clamped.
 //! [`Election::canonical`] does both. It also resets the jitter, which only spreads the surveys of many nodes.
 
 use std::hash::{Hash, Hasher};
@@ -18,8 +18,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// Shifts an instant. If it is further back than `span`, it is moved up to `span` before `to`, because no rule looks
-    /// back further.
+    /// Shifts an instant, and clamps it to at most `span` before `to`, because no rule distinguishes older instants.
     fn keep(&self, instant: &mut Instant, span: Duration) {
         if *instant == Instant::from_nanos(u64::MAX) {
             return;
@@ -38,11 +37,10 @@ impl Frame {
 }
 
 impl Election {
-    /// Shifts all instants from the time `now` to the time `to`, so that the election behaves at `to` as it would have at
-    /// `now`, apart from jitter. `line_max` is the largest number of candidates that can occur.
+    /// Shifts all instants from `now` to `to`, so that the election behaves at `to` as it would have at `now`, apart from jitter.
+    /// `line_max` is the maximum number of candidates.
     ///
-    /// The session gets the generation 1. The caller has to change earlier generations, in events that were not delivered
-    /// yet, to 0.
+    /// The session's generation becomes 1. The caller must change earlier generations in undelivered events to 0.
     pub fn canonical(&mut self, now: Instant, to: Instant, line_max: u32) {
         let frame = Frame { now, to };
         let settings = self.settings.clone();
@@ -58,8 +56,8 @@ impl Election {
                 disconnected_since.iter_mut().for_each(|since| frame.keep(since, settings.give_up));
             }
         }
-        // Three rules look back at the start of serving: those that hand over to a better candidate, forgive failed terms,
-        // and limit a suspension.
+        // Three rules depend on when serving began: the handover to a better candidate, the clearing of failed terms, and the
+        // limit on a suspension.
         let served = settings.forgive_after.max(settings.hysteresis).max(settings.serve_deadline);
         let is_active = matches!(self.state, State::Elected(_));
         match &mut self.state {

@@ -1,4 +1,4 @@
-//! Events that the election handles, and effects that it asks its driver to carry out.
+//! Events that the election handles, and effects that its driver executes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use proto::{Epoch, Incarnation, NodeId};
 use crate::progress::Reach;
 use crate::record::{LeaderRecord, Terms};
 
-/// Number of a session of this node, counted from 1. Every answer carries the number of its session, so that late answers
-/// from an earlier session are ignored.
+/// The number of a session of this node, starting at 1. Every response carries its session's number, so that late responses from
+/// an earlier session are ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
@@ -24,32 +24,32 @@ impl std::fmt::Display for Generation {
 /// Configuration of an [`Election`](crate::Election).
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Id of this node.
+    /// ID of this node.
     pub node: NodeId,
     /// Set if this node may lead.
     pub eligible: bool,
     /// Time that each candidate gets to claim leadership before the next candidate may.
     pub claim_grace: Duration,
-    /// Time within which an elected node must start to serve, or else make [`Event::Progress`].
+    /// Time within which an elected node must start serving or report [`Event::Progress`].
     pub serve_deadline: Duration,
-    /// Time within which everything that was started for a term must end after the node has resigned.
+    /// Time within which all of a term's work must stop after the node has resigned.
     pub end_deadline: Duration,
     /// Time for which a candidate must have been better than the leader before the leader hands over to it.
     pub hysteresis: Duration,
-    /// Time for which a term may be suspended before the node resigns. A term that has just replaced another gets longer.
+    /// Time for which a term may be suspended before the node resigns. The limit is longer early in a term that replaced another.
     pub suspend_max: Duration,
-    /// Time after which a disconnected session is given up, even if the client still tries to reconnect.
+    /// Time after which a disconnected session is abandoned, even if the client is still trying to reconnect.
     pub give_up: Duration,
-    /// Time within which the driver answers an [`Effect`], except for [`Effect::Join`].
+    /// Time within which the driver responds to an [`Effect`], except for [`Effect::Join`].
     pub answer: Duration,
-    /// Time within which the driver answers [`Effect::Join`].
+    /// Time within which the driver responds to [`Effect::Join`].
     pub join: Duration,
-    /// Delay before a failed step is tried again.
+    /// Delay before a failed step is retried.
     pub retry: Duration,
-    /// Interval at which the state of the election is read from ZooKeeper if no event asks for that earlier. This finds
+    /// Interval at which the state of the election is read from ZooKeeper, unless an event triggers an earlier read. This detects
     /// changes that no watch reports.
     pub refresh: Duration,
-    /// Time for which a leader must have served before earlier failed terms are forgiven.
+    /// Time for which a leader must have served before earlier failed terms are cleared.
     pub forgive_after: Duration,
     /// Seed of the jitter that spreads the reads of many nodes over time.
     pub seed: u64,
@@ -57,32 +57,31 @@ pub struct Settings {
     pub failpoints: Failpoints,
 }
 
-/// Event that the election has to handle.
+/// An input to the election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// An event on the session with this generation.
     Seen(Generation, Seen),
     /// This node has become able (`true`) or unable (`false`) to lead.
     Ready(bool),
-    /// This node's wall clock was found to be wrong (`true`) or right again (`false`).
+    /// This node's wall clock was found to be skewed (`true`) or correct again (`false`).
     ClockOff(bool),
     /// This node's link to ZooKeeper was found to be too slow for a leader (`true`), or no longer is (`false`).
     SlowLink(bool),
-    /// The dispatcher of this term does not serve yet, but has made progress since it started or since the last such event.
+    /// This term's dispatcher is not serving yet, but has made progress since it started or since the last such event.
     Progress(Epoch),
-    /// The dispatcher of this term has started to serve.
+    /// This term's dispatcher has started serving.
     Serving(Epoch),
-    /// Everything that was started for this term has ended.
+    /// All of this term's work has stopped.
     EffectsEnded(Epoch),
-    /// An operator asks the leader to hand over leadership.
+    /// An operator has requested a handover of leadership.
     Handover {
         /// Number that identifies the request in [`Effect::HandoverDone`].
         ticket: u64,
         /// Node to hand over to; `None` for the first candidate that can lead.
         to: Option<NodeId>,
     },
-    /// This node must give up its term at once, although processes or addresses of the term may remain until this process
-    /// ends.
+    /// This node must abandon its term immediately, although the term's processes or addresses may remain until the daemon exits.
     GiveUp {
         /// Reason, for messages.
         reason: String,
@@ -98,15 +97,15 @@ pub enum Event {
     Tick,
 }
 
-/// Event on a session: an answer to an [`Effect`], or a change that was observed.
+/// An event on a session: a response to an [`Effect`], or an observed change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Seen {
-    /// Answer to [`Effect::Join`]: this node has joined the cluster, and its member znode exists.
+    /// Response to [`Effect::Join`]: this node has joined the cluster, and its member znode exists.
     Joined {
         /// Sequence number of the member znode.
         sequence: u64,
     },
-    /// Answer to [`Effect::Join`]: joining failed.
+    /// Response to [`Effect::Join`]: joining failed.
     JoinFailed,
     /// This node's member znode was lost and has been created again.
     Restored {
@@ -123,26 +122,26 @@ pub enum Seen {
     Leader(Option<LeaderSeen>),
     /// Something may have changed in ZooKeeper, so that the state of the election must be read again.
     Stir,
-    /// Answer to [`Effect::Survey`]: the state of the election as it was read.
+    /// Response to [`Effect::Survey`]: the state of the election as it was read.
     Surveyed(Box<Survey>),
-    /// Answer to [`Effect::Survey`]: reading failed.
+    /// Response to [`Effect::Survey`]: the read failed.
     SurveyFailed,
-    /// Answer to [`Effect::Register`]: the candidate znode exists.
+    /// Response to [`Effect::Register`]: the candidate znode exists.
     Registered,
-    /// Answer to [`Effect::Register`]: the candidate znode was not created.
+    /// Response to [`Effect::Register`]: the candidate znode was not created.
     RegisterFailed,
-    /// Answer to [`Effect::Register`]: the maximum number of candidates is reached.
+    /// Response to [`Effect::Register`]: the maximum number of candidates is reached.
     RegisterRefused,
-    /// Answer to [`Effect::Withdraw`]: the candidate znode is deleted.
+    /// Response to [`Effect::Withdraw`]: the candidate znode is deleted.
     Withdrawn,
-    /// Answer to [`Effect::Withdraw`]: the candidate znode may still exist.
+    /// Response to [`Effect::Withdraw`]: the candidate znode may still exist.
     WithdrawFailed,
-    /// Answer to [`Effect::Claim`]: this node has been elected.
+    /// Response to [`Effect::Claim`]: this node has been elected.
     Claimed {
         /// Epoch of the new term.
         epoch: Epoch,
     },
-    /// Answer to [`Effect::Claim`]: this node was not elected.
+    /// Response to [`Effect::Claim`]: this node was not elected.
     ClaimFailed {
         /// Set if it is unknown whether the claim was committed. If it was, the claim is undone later.
         unknown: bool,
@@ -157,38 +156,38 @@ pub enum Seen {
         /// Epoch of the lease's term.
         epoch: Epoch,
     },
-    /// The lease has ended for good, because the term has lost its authority.
+    /// The lease is permanently lost, because the term has lost its authority.
     LeaseLost {
         /// Epoch of the lease's term.
         epoch: Epoch,
         /// Reason, for messages.
         reason: String,
     },
-    /// Answer to [`Effect::CheckResume`].
+    /// Response to [`Effect::CheckResume`].
     ResumeChecked {
         /// Epoch of the suspended term.
         epoch: Epoch,
         /// `true` if the znodes `leader` and `epoch` are unchanged, so that the term can resume; `None` if reading failed.
         unchanged: Option<bool>,
     },
-    /// Answer to [`Effect::Release`]: the znode `leader` is deleted.
+    /// Response to [`Effect::Release`]: the znode `leader` is deleted.
     Released {
         /// Epoch of the released term.
         epoch: Epoch,
     },
-    /// Answer to [`Effect::Release`]: the znode `leader` may still exist.
+    /// Response to [`Effect::Release`]: the znode `leader` may still exist.
     ReleaseFailed {
         /// Epoch of the term that was to be released.
         epoch: Epoch,
     },
-    /// Answer to [`Effect::WriteTerms`].
+    /// Response to [`Effect::WriteTerms`].
     TermsWritten {
-        /// Set if the write was committed. Otherwise it is unknown whether it was.
+        /// Set if the write was committed. Otherwise its outcome is unknown.
         ok: bool,
     },
 }
 
-/// Instruction to the driver, which connects the election to ZooKeeper. If an effect needs an answer, the driver gives it
+/// An instruction to the driver, which connects the election to ZooKeeper. If an effect needs a response, the driver delivers it
 /// within [`Settings::answer`], or for [`Effect::Join`] within [`Settings::join`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
@@ -202,7 +201,7 @@ pub enum Effect {
     Survey,
     /// Create the znode that makes this node a candidate.
     Register {
-        /// Set if the znode has to say that this node's wall clock is wrong.
+        /// Whether the znode must report that this node's wall clock is skewed.
         clock_off: bool,
     },
     /// Delete the znode that makes this node a candidate.
@@ -218,7 +217,7 @@ pub enum Effect {
         /// Epoch of the term.
         epoch: Epoch,
     },
-    /// End the lease at once, so that nothing can act for the term any more.
+    /// Revoke the lease immediately, so that no component can act for the term anymore.
     DropLease {
         /// Epoch of the term.
         epoch: Epoch,
@@ -246,14 +245,14 @@ pub enum Effect {
     /// Compare the ephemeral znodes of the session with the expected ones. Delete unexpected znodes, and restore a missing
     /// member znode.
     Audit,
-    /// Answer a handover request.
+    /// Respond to a handover request.
     HandoverDone {
         /// Number of the request, from [`Event::Handover`].
         ticket: u64,
         /// The new leader, or the reason why the handover failed.
         outcome: Result<NodeId, HandoverError>,
     },
-    /// Leave the cluster: delete the member znode and close the session. Everything else has ended already.
+    /// Leave the cluster: delete the member znode and close the session. Everything else has already stopped.
     Leave,
 }
 
@@ -279,9 +278,9 @@ pub enum Release {
 pub enum TermsChange {
     /// Record that the term has started to serve.
     Serving,
-    /// Forget earlier failures of these nodes.
+    /// Clear the recorded failures of these nodes.
     Forgive {
-        /// Nodes whose failures are forgotten.
+        /// Nodes whose failures are cleared.
         nodes: Vec<NodeId>,
     },
 }
@@ -293,15 +292,15 @@ pub struct LeaderSeen {
     pub record: LeaderRecord,
     /// Set if this node's current session owns the znode.
     pub mine: bool,
-    /// Id of the session that owns the znode, for messages.
+    /// ID of the session that owns the znode, for messages.
     pub session: String,
 }
 
-/// State of the election as read from ZooKeeper. The reads are not atomic. But `epoch` is read first and a claim checks its
-/// version, so a claim that rests on outdated data fails.
+/// The state of the election as read from ZooKeeper. The reads are not atomic, but `epoch` is read first and a claim checks its
+/// version, so a claim based on stale data fails.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Survey {
-    /// Version of the znode `epoch`, which grows with every claim.
+    /// Version of the znode `epoch`, which increases with every claim.
     pub epoch: i32,
     /// Node that the znode `epoch` names as the next leader after a handover.
     pub target: Option<NodeId>,
@@ -328,15 +327,15 @@ impl Survey {
 /// A candidate as read from ZooKeeper.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidate {
-    /// Id of the node.
+    /// ID of the node.
     pub node: NodeId,
-    /// Id that the node's daemon drew at random when it started.
+    /// Random ID that the node's daemon generated when it started.
     pub incarnation: Incarnation,
     /// Sequence number of the node's member znode.
     pub sequence: u64,
     /// Set if this node's current session owns the candidate znode.
     pub mine: bool,
-    /// Set if the candidate reports that its wall clock is wrong. It then leads only if no other node can.
+    /// Set if the candidate reports that its wall clock is skewed. It then leads only if no other node can.
     pub clock_off: bool,
     /// The candidate's report about its connections, if it has published one.
     pub reach: Option<Reach>,
@@ -351,7 +350,7 @@ pub enum HandoverError {
         /// The current leader, if it is known.
         leader: Option<NodeId>,
     },
-    /// The requested node leads already.
+    /// The requested node is already the leader.
     #[error("{0} is already the leader")]
     AlreadyLeads(NodeId),
     /// The requested node cannot take over.
@@ -365,7 +364,7 @@ pub enum HandoverError {
     /// No other node is ready to lead.
     #[error("no other node is ready to lead")]
     NobodyReady,
-    /// Another handover is under way.
+    /// Another handover is in progress.
     #[error("a handover is already in progress")]
     Busy,
     /// The leader resigned, but no successor was seen in time.

@@ -1,25 +1,25 @@
-//! Leader election without IO: takes events and the time, returns effects for a driver to carry out. It is deterministic,
-//! as it reads no clock and uses only ordered maps.
+//! Leader election without I/O: takes events and the time, and returns effects for a driver to execute. It is deterministic,
+//! because it reads no clock and uses only ordered maps.
 //!
 //! ```text
-//!             claim                 claimed                 serving by its deadline, or else
+//!             claim                 claimed                 must serve by its deadline
 //! Follower ──────────▶ Claiming ─────────────▶ Elected ─────────────────────────────┐
 //!    ▲  ▲                 │                     │    ▲                              │
 //!    │  └─────────────────┘        disconnected │    │ same session, same           │ not serving, not ready,
-//!    │    refused, unknown          or lapsed   ▼    │ leader owner, same epoch     │ asked, handover, stop
+//!    │    rejected, unknown         or lapsed   ▼    │ leader owner, same epoch     │ requested, handover, stop
 //!    │                                        Suspended                             │
-//!    │                                          │ deposed, too long, session over   │
-//!    │   effects ended, `leader` deleted        ▼                                   │
+//!    │                                          │ deposed, too long, session lost   │
+//!    │   work stopped, `leader` deleted         ▼                                   │
 //!    └────────────────────────────────────── Resigning ◀────────────────────────────┘
-//!                                            (any of them, once asked to stop) ──▶ Left
+//!                                            (any state, after a stop request) ──▶ Left
 //! ```
 //!
-//! [`Election::step`] first updates the state with an event, and then performs every step that is due in the new state
-//! (`Election::advance`). So the order of events does not matter, and a lost event only causes a delay until the next
-//! deadline. An effect that needs an answer is not requested again while one is pending.
+//! [`Election::step`] first applies an event to the state, and then performs every step that is due in the new state
+//! (`Election::advance`). The order of events therefore does not matter, and a lost event only causes a delay until the next
+//! deadline. An effect that needs a response is not requested again while one is pending.
 //!
-//! The driver is `quorum` in production, a simulation in this crate's tests, and a model checker in `model`. It reports
-//! events, carries out the effects, and sends [`Event::Tick`] at each deadline.
+//! The driver is `quorum` in production, a simulation in this crate's tests, and a model checker in `model`. It reports events,
+//! executes the effects, and sends [`Event::Tick`] at each deadline.
 //!
 //! # Invariants
 //!
@@ -32,11 +32,11 @@
 //! 5. A stop completes from every state.
 //! 6. Each resource is shut down exactly once.
 //! 7. After each reconnect, the ephemeral znodes of the session are compared with the expected ones.
-//! 8. The time between election and serving is limited: to `serve_deadline` without progress, and to a multiple of it in any case.
+//! 8. The time from election to serving is limited to `serve_deadline` without progress, and to a multiple of it in any case.
 //! 9. The driver never waits for another component.
-//! 10. An ephemeral znode is deleted early only after everything that it fences has ended.
-//! 11. An impaired leader hands over if, and only if, another candidate reports that it does better; see [`Reach`].
-//! 12. A node that has resigned and cannot delete `leader` gives up its session, which deletes the znode.
+//! 10. An ephemeral znode is deleted early only after everything that it fences has stopped.
+//! 11. An impaired leader hands over if, and only if, another candidate reports better connectivity; see [`Reach`].
+//! 12. A node that has resigned and cannot delete `leader` abandons its session, which deletes the znode.
 
 #[cfg(feature = "canonical")]
 mod canonical;
@@ -67,12 +67,12 @@ pub use progress::Reach;
 pub use record::{FailedTerm, HoldDown, InvalidUuid, LeaderRecord, MemberUuid, TermRecord, Terms};
 pub use resign::{ResignReason, Resignation};
 
-/// Number of times [`Settings::serve_deadline`] by which progress can put off the deadline for serving. After 5 minutes with the
-/// default, another node may well be quicker.
+/// The maximum extension of the serving deadline through progress, as a multiple of [`Settings::serve_deadline`]. With the
+/// default, this allows 5 minutes, after which another node may well be faster.
 const PATIENCE: u32 = 29;
 
-/// Number of times [`Settings::serve_deadline`] by which a node with a slow link to ZooKeeper delays its claim. The delay is limited,
-/// because a leader that commits only small writes still keeps running tasks alive.
+/// The delay of a claim by a node with a slow link to ZooKeeper, as a multiple of [`Settings::serve_deadline`]. The delay is
+/// limited, because a leader that commits only small writes still keeps running tasks alive.
 const SLOW_LINK_DELAY: u32 = 2;
 
 /// State of the leader election on one node.
@@ -83,7 +83,7 @@ pub struct Election {
     session: Session,
     state: State,
     candidacy: Candidacy,
-    /// Set if this node's wall clock is wrong. `candidate_off` is what this node's candidate znode says about the clock.
+    /// Set if this node's wall clock is skewed. `candidate_off` is the value published in this node's candidate znode.
     clock_off: bool,
     candidate_off: bool,
     /// Set while this node's link to ZooKeeper is too slow for a leader.
@@ -112,7 +112,7 @@ pub struct Election {
     jitter: u64,
 }
 
-/// Time at which the driver got an effect, and deadline for the answer.
+/// The time at which an effect was issued, and the deadline for its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Pending {
     since: Instant,
@@ -147,13 +147,13 @@ enum State {
 struct Tenure {
     epoch: Epoch,
     serve_by: Instant,
-    /// Time by which progress can still put off `serve_by`.
+    /// The remaining time by which progress can extend `serve_by`.
     patience: Duration,
     serving: Option<Instant>,
-    /// Set once the znode `terms` records that this term serves.
+    /// Set once the znode `terms` records that this term is serving.
     recorded: bool,
     lease_held: bool,
-    /// Candidate that would be a better leader than this node, and the time since which that has been so.
+    /// A candidate that would be a better leader than this node, and the time since which it has been better.
     better_since: Option<(NodeId, Instant)>,
     /// The most recent suspensions of this term.
     series: Option<suspension::Series>,
@@ -168,26 +168,26 @@ enum Candidacy {
     Withdrawing { until: Instant },
 }
 
-/// A handover request that was not answered yet.
+/// A pending handover request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Ticket {
     ticket: u64,
     to: Option<NodeId>,
     until: Instant,
-    /// Epoch of the term that this node gave up to fulfil the request.
+    /// Epoch of the term that this node resigned from to fulfill the request.
     gave_up: Option<Epoch>,
 }
 
 /// Role of this node in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// Does not lead, and everything that was started for an earlier term has ended.
+    /// The node is not the leader, and all work of its earlier terms has stopped.
     Follower,
-    /// Leads, and may act while its lease is valid.
+    /// The node is the leader, and may act while its lease is valid.
     Elected(Epoch),
-    /// Holds a term but must not act, because the session is disconnected or the lease has lapsed.
+    /// The node holds a term but must not act, because the session is disconnected or the lease has lapsed.
     Suspended(Epoch),
-    /// Is giving up a term. Everything that was started for the term has to end first.
+    /// The node is resigning, and is waiting for the term's work to stop.
     Resigning(Epoch),
 }
 
@@ -224,7 +224,7 @@ impl Election {
         }
     }
 
-    /// Handles an event and returns the effects to carry out. Events of earlier sessions are ignored.
+    /// Handles an event and returns the effects to execute. Events of earlier sessions are ignored.
     pub fn step(&mut self, event: Event, now: Instant) -> Vec<Effect> {
         let mut out = Vec::new();
         if matches!(self.state, State::Left) {
@@ -270,8 +270,8 @@ impl Election {
         let mut due = Vec::new();
         match &self.session {
             Session::Joining { pending, retry_at } => due.push(pending.unwrap_or(*retry_at)),
-            // Closing a session releases what its ephemeral znodes fence, so everything fenced must have ended before
-            // (invariant 10). Until then, the deadlines of the resignation apply.
+            // Closing a session releases everything that its ephemeral znodes fence, so that work must stop first (invariant 10).
+            // Until then, the deadlines of the resignation apply.
             Session::Joined { disconnected_since: Some(since), .. } => {
                 if !matches!(&self.state, State::Resigning(resignation) if !resignation.ended) {
                     due.push(*since + self.settings.give_up);
@@ -334,8 +334,8 @@ impl Election {
         matches!(self.session, Session::Joined { disconnected_since: None, .. })
     }
 
-    /// Puts off the deadline for serving. A cluster whose nodes are all slower than the deadline would otherwise elect one
-    /// after the other for ever.
+    /// Extends the deadline for serving. Otherwise, a cluster whose nodes are all slower than the deadline would elect one after
+    /// another indefinitely.
     fn progress(&mut self, epoch: Epoch, now: Instant) {
         let wanted = now + self.settings.serve_deadline;
         if let Some(tenure) = self.tenure_mut().filter(|tenure| tenure.epoch == epoch) {
@@ -356,15 +356,14 @@ impl Election {
             State::Resigning(resignation) => resignation.stays_candidate(),
             _ => true,
         };
-        // A node that needs an operator's help does not compete meanwhile. It may even be connected to another cluster's
+        // A node that needs an operator's intervention is not a candidate. It may even be connected to another cluster's
         // ensemble.
         let barred = self.survey.as_ref().is_some_and(|survey| survey.obstacle.is_some());
         able && !barred && self.ready && self.settings.eligible && !self.stopping
     }
 
-    /// Returns whether this node's candidate znode may stay. It is replaced when the wall clock has become wrong or right
-    /// again, because other nodes rely on its content never changing. But it stays during a claim or a resignation, which
-    /// may depend on it.
+    /// Returns whether this node's candidate znode may remain. Other nodes rely on its content never changing, so it is replaced
+    /// when the clock's skew flag changes, except during a claim or a resignation, which may depend on it.
     fn keeps_candidate(&self) -> bool {
         let counted_on = matches!(self.state, State::Claiming { .. } | State::Resigning(_));
         self.wants_candidacy() && (self.candidate_off == self.clock_off || counted_on)
@@ -416,8 +415,7 @@ impl Election {
         let until = now + self.settings.answer;
         let (wanted, kept) = (self.wants_candidacy(), self.keeps_candidate());
         match &mut self.candidacy {
-            // Without an answer, the candidate znode may or may not exist. Registering and withdrawing both work in either
-            // case.
+            // Without a response, the candidate znode may or may not exist. Registering and withdrawing both work in either case.
             Candidacy::Registering { until } if *until <= now => {
                 self.candidacy = Candidacy::Present { since: now, retry_at };
                 self.survey_due = now;
@@ -451,15 +449,13 @@ impl Election {
         }
         if self.connected() && self.survey_pending.is_none() && self.survey_due <= now {
             self.survey_pending = Some(Pending { since: now, until: now + self.settings.answer });
-            // Requests for a survey from here on need another one, because this one may miss the change that they are
-            // about.
+            // Any later request for a survey needs a new one, because this one may miss the change that caused the request.
             self.survey_due = Instant::from_nanos(u64::MAX);
             out.push(Effect::Survey);
         }
     }
 
-    /// Claims leadership if it is this node's turn. Called right after the state of the election was read, so that the claim
-    /// rests on recent data.
+    /// Claims leadership if it is this node's turn. Called right after a survey, so that the claim is based on recent data.
     fn maybe_claim(&mut self, now: Instant, out: &mut Vec<Effect>) {
         let free = matches!(self.state, State::Follower)
             && self.ready
@@ -477,7 +473,7 @@ impl Election {
         if self.claim_at(rank, &ranked).is_some_and(|turn| turn <= now) {
             self.state = State::Claiming { until: now + self.settings.answer };
             if rank == 0 && self.settings.failpoints.injects(Bug::ImpliedLeadership) {
-                // Injected fault: the first in line leads without a committed claim.
+                // Injected fault: the first candidate leads without a committed claim.
                 let implied = Epoch(u64::try_from(expect).unwrap_or_default() + 1);
                 return self.claimed(implied, now, out);
             }

@@ -1,4 +1,4 @@
-//! Order of the candidates: nodes not held down first, then by connections, correct clock, handover target, priority
+//! Ranking of the candidates: nodes without a hold-down first, then by connectivity, correct clock, handover target, priority
 //! (descending) and member sequence (ascending).
 
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use crate::record::Terms;
 /// damaged record could leave the cluster without a leader.
 const HOLD_MAX: Duration = Duration::from_secs(600);
 
-/// A candidate, with everything that decides how soon it may claim leadership.
+/// A candidate, with the properties that determine how soon it may claim leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ranked {
-    /// Id of the node.
+    /// ID of the node.
     pub node: NodeId,
-    /// Id that the node's daemon drew at random when it started.
+    /// Random ID that the node's daemon generated when it started.
     pub incarnation: Incarnation,
     /// Sequence number of the node's member znode.
     pub sequence: u64,
@@ -28,7 +28,7 @@ pub struct Ranked {
     pub priority: i32,
     /// Set if this is the local node.
     pub mine: bool,
-    /// Set if the node's wall clock is wrong. It then leads only if no other node can.
+    /// Set if the node's wall clock is skewed. It then leads only if no other node can.
     pub clock_off: bool,
     /// The node's report about its connections, if it has published one.
     pub reach: Option<Reach>,
@@ -37,9 +37,8 @@ pub struct Ranked {
 }
 
 impl Ranked {
-    /// Returns a value by which two nodes are compared: the node with the greater value should lead. Nodes with a wrong
-    /// clock come last. If the clocks of all nodes seem wrong, only the priorities decide, because then ZooKeeper's clock is
-    /// the wrong one.
+    /// Returns a comparison key: the node with the greater key should lead. Nodes with a skewed clock come last. If all clocks
+    /// appear skewed, then ZooKeeper's clock is the wrong one, and only the priorities decide.
     pub(crate) const fn preference(&self) -> (bool, i32) {
         (!self.clock_off, self.priority)
     }
@@ -53,7 +52,7 @@ impl Ranked {
 pub struct HoldDowns(BTreeMap<NodeId, (Epoch, Instant)>);
 
 impl HoldDowns {
-    /// Adds hold-downs for failures that are new in `terms`, and removes those of nodes whose failures were forgiven.
+    /// Adds hold-downs for failures that are new in `terms`, and removes those of nodes whose failures were cleared.
     pub(crate) fn learn(&mut self, terms: &Terms, now: Instant) {
         self.0.retain(|node, _| terms.failed.contains_key(node));
         for (node, failed) in &terms.failed {
@@ -70,7 +69,7 @@ impl HoldDowns {
         self.0.get(node).map(|(_, until)| *until).filter(|until| *until > now)
     }
 
-    /// Returns whether the hold-down of a node is active, or ended less than `span` ago.
+    /// Returns whether the hold-down of a node is active, or expired less than `span` ago.
     pub(crate) fn is_recent(&self, node: &NodeId, span: Duration, now: Instant) -> bool {
         self.0.get(node).is_some_and(|(_, until)| now < *until + span)
     }
@@ -111,8 +110,8 @@ pub(crate) fn line(survey: &Survey, holds: &HoldDowns, now: Instant) -> Vec<Rank
     line
 }
 
-/// Returns the time at which a candidate may claim leadership. Each of the `rank` candidates before it gets the time `grace`
-/// first, and its own hold-down must have ended.
+/// Returns the time at which a candidate may claim leadership. Each of the `rank` candidates before it first gets a period of
+/// `grace`, and its own hold-down must have expired.
 pub(crate) fn claim_at(leaderless_since: Instant, grace: Duration, rank: usize, ranked: &Ranked) -> Instant {
     let turns = u32::try_from(rank).unwrap_or(u32::MAX);
     let turn = leaderless_since + grace.saturating_mul(turns);

@@ -1,4 +1,4 @@
-//! Leadership depends on progress: the reports of candidates, and the choice of a successor that does better than the leader.
+//! Replacement of an impaired leader: the candidates' connectivity reports, and the choice of a better successor.
 
 use clock::Instant;
 use failpoints::Bug;
@@ -19,8 +19,8 @@ pub struct Reach {
     pub coordination_fails: bool,
     /// Set if the node leads and its task log does not commit.
     pub stalled: bool,
-    /// Identifies the members that the leader of a large cluster misses. A candidate repeats the number once it has discarded its
-    /// older results, which may be minutes old there.
+    /// Identifies the set of members that the leader of a large cluster cannot reach. A candidate echoes the number once it has
+    /// discarded its earlier results, which can be minutes old in such a cluster.
     pub round: u64,
 }
 
@@ -30,15 +30,15 @@ impl Reach {
         self.stalled || self.impairment() > (false, 0)
     }
 
-    /// Returns a value by which nodes are compared: the node with the lower value should lead.
+    /// Returns a comparison key: the node with the lower key should lead.
     pub(crate) const fn impairment(&self) -> (bool, u32) {
         (self.coordination_fails, self.unreachable)
     }
 }
 
 impl Election {
-    /// Returns the reasons for which this leader could resign in favour of each candidate, the best candidate first. Failures of this
-    /// leader take precedence over priorities and clocks.
+    /// Returns the candidates that could replace this leader, best first, each with the reason. This leader's impairments take
+    /// precedence over priorities and clocks.
     pub(super) fn replacements(&self, now: Instant) -> Vec<(proto::NodeId, ResignReason)> {
         let line = self.line(now);
         let own = line.iter().find(|ranked| ranked.mine).and_then(|own| own.reach).filter(Reach::is_impaired);
@@ -56,7 +56,7 @@ impl Election {
     fn outdone(&self, own: Reach, other: &Ranked, now: Instant) -> Option<ResignReason> {
         let theirs = other.reach.filter(|theirs| theirs.round == own.round)?;
         let Self { settings, holds, .. } = self;
-        // A candidate that fails to serve again and again would otherwise interrupt the cluster after each of its hold-downs.
+        // A candidate that repeatedly fails to serve would otherwise interrupt the cluster after each of its hold-downs.
         if self.failures(other) > 1 && holds.is_recent(&other.node, settings.forgive_after, now) {
             return None;
         }
@@ -67,7 +67,7 @@ impl Election {
         } else if own.coordination_fails && !theirs.coordination_fails && heeds(Bug::IgnoreStall) {
             outdone("its large requests to ZooKeeper are failing".to_owned())
         } else if theirs.unreachable < own.unreachable
-            // A candidate that does not know a new member yet has neither reached nor missed it.
+            // A candidate that is not yet aware of a new member counts it as neither reached nor unreachable.
             && theirs.reached > own.reached
             && heeds(Bug::IgnoreUnreachable)
         {
@@ -77,8 +77,8 @@ impl Election {
                 own.reached + own.unreachable
             ))
         } else {
-            // No measurement shows that another node would commit, so ZooKeeper itself may be slow. One attempt finds that out.
-            // Each node remembers that attempt itself, because a slow ZooKeeper may not record a failed term.
+            // No measurement shows that another node would commit, so ZooKeeper itself may be slow. One resignation tests that.
+            // Each node tracks the attempt in memory, because a slow ZooKeeper may not record a failed term.
             let untried = self.stall_seen.is_none_or(|at| at + settings.forgive_after <= now);
             let able = !theirs.coordination_fails && theirs.unreachable <= own.unreachable;
             (own.stalled && able && untried && heeds(Bug::IgnoreStall)).then_some(ResignReason::Stalled)
@@ -92,21 +92,21 @@ impl Election {
             Some(own) => other.reach?.impairment() <= own.impairment(),
             None => other.reach.is_none_or(|theirs| !theirs.is_impaired()),
         };
-        // A node whose last term failed would probably fail again, and the cluster would have no leader meanwhile. It gets another
-        // chance by a restart, a handover request, or the end of this term.
+        // A node whose last term failed would probably fail again, leaving the cluster without a leader. It can lead again after
+        // a restart, a handover request, or the end of this term.
         let better =
             no_worse && other.preference() > (!self.clock_off, priority) && self.failures(other) == 0;
         better.then(|| ResignReason::Handover { to: other.node.clone() })
     }
 
-    /// Returns the number of consecutive failed terms of a candidate, if the last one was in its present incarnation.
+    /// Returns the number of consecutive failed terms of a candidate, if the last one was in its current incarnation.
     fn failures(&self, other: &Ranked) -> u32 {
         let failed = self.survey.as_ref().and_then(|survey| survey.terms.failed.get(&other.node));
         failed.filter(|failed| failed.incarnation == other.incarnation).map_or(0, |failed| failed.count)
     }
 
-    /// Resigns in favour of a better candidate, once that candidate has been better and this node has served for at least
-    /// `hysteresis`. Called right after the state of the election was read.
+    /// Resigns in favor of a better candidate, once that candidate has been better and this node has served for at least
+    /// `hysteresis`. Called right after a survey.
     pub(super) fn yield_to_better(&mut self, now: Instant, out: &mut Vec<super::Effect>) {
         let super::Settings { hysteresis, retry, .. } = *self.settings;
         let candidates = self.survey.iter().flat_map(|survey| &survey.candidates);
@@ -128,7 +128,7 @@ impl Election {
             }
             self.resign(epoch, why.clone(), now, out);
         } else {
-            // The next survey after this time hands over.
+            // The first survey after this time triggers the handover.
             self.survey_due = self.survey_due.min(due.max(now + retry));
         }
     }

@@ -33,7 +33,7 @@ impl Election {
         self.leader.as_ref()
     }
 
-    /// Returns whether the current leader is known to serve.
+    /// Returns whether the current leader is known to be serving.
     pub fn leader_serves(&self) -> bool {
         let Some(leader) = &self.leader else { return false };
         let ours = self
@@ -82,7 +82,7 @@ impl Election {
         if self.slow_link { self.settings.serve_deadline * SLOW_LINK_DELAY } else { Duration::ZERO }
     }
 
-    /// Returns the deadline for starting to serve, if this node leads and does not serve yet.
+    /// Returns the deadline for starting to serve, if this node is elected but not serving yet.
     pub fn serve_by(&self) -> Option<Instant> {
         match &self.state {
             State::Elected(tenure) => tenure.serving.is_none().then_some(tenure.serve_by),
@@ -90,7 +90,7 @@ impl Election {
         }
     }
 
-    /// Returns the node to which this leader hands over soon, because that node is preferred or does better.
+    /// Returns the node to which this leader will soon hand over, because that node is preferred or less impaired.
     pub fn successor(&self) -> Option<&NodeId> {
         match &self.state {
             State::Elected(tenure) => tenure.better_since.as_ref().map(|(node, _)| node),
@@ -106,7 +106,7 @@ impl Election {
         }
     }
 
-    /// Returns the resignation under way, if there is one.
+    /// Returns the resignation in progress, if any.
     pub fn resigning(&self) -> Option<&Resignation> {
         match &self.state {
             State::Resigning(resignation) => Some(resignation),
@@ -120,12 +120,12 @@ impl Election {
         !matches!(self.state, State::Follower | State::Left)
     }
 
-    /// Returns whether this node's candidate znode may exist. If it may not but is found, it is a leftover to delete.
+    /// Returns whether this node's candidate znode may exist. If not, any such znode is stale and must be deleted.
     pub fn may_be_candidate(&self) -> bool {
         !matches!(self.candidacy, Candidacy::Absent { .. })
     }
 
-    /// Returns whether anything that was started for a term of this node may still be active.
+    /// Returns whether the work of one of this node's terms may still be running.
     pub fn effects_may_live(&self) -> bool {
         match &self.state {
             State::Elected(_) | State::Suspended { .. } => true,

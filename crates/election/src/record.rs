@@ -1,5 +1,5 @@
-//! Records of the election in ZooKeeper. They are JSON with named fields: readable in a shell, and older nodes ignore
-//! fields that newer ones add.
+//! The election's records in ZooKeeper. They are JSON with named fields, so that they are readable in a shell and older nodes can
+//! ignore fields that newer ones add.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,17 +17,18 @@ const RECENT_MAX: usize = 16;
 /// znode stays 0. The lease checks this version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaderRecord {
-    /// Id of the elected node.
+    /// ID of the elected node.
     pub node: NodeId,
     /// Address of the leader's RPC server.
     pub address: String,
-    /// Id that the leader's daemon drew at random when it started.
+    /// Random ID that the leader's daemon generated when it started.
     pub incarnation: Incarnation,
     /// Sequence number of the leader's member znode.
     pub sequence: u64,
     /// Epoch of the term.
     pub epoch: Epoch,
-    /// Id of the leader's membership in the cluster. By this id, a restarted node recognizes the record of its previous run.
+    /// ID of the leader's membership in the cluster. A restarted node uses it to recognize the record of its previous
+    /// incarnation.
     pub uuid: MemberUuid,
 }
 
@@ -56,8 +57,8 @@ pub struct TermRecord {
 pub struct FailedTerm {
     /// Epoch of the term.
     pub epoch: Epoch,
-    /// Id of the daemon's run in which the term failed. After a restart the node can be preferred as leader again, because
-    /// the restart may have fixed the cause.
+    /// The incarnation in which the term failed. After a restart, the node can be preferred as leader again, because the restart
+    /// may have fixed the cause.
     pub incarnation: Incarnation,
     /// Number of consecutive failures, including this one.
     pub count: u32,
@@ -120,14 +121,14 @@ impl Terms {
     }
 }
 
-/// Random id of a node's membership in the cluster. Each session gets a new id, which is part of the names of its ephemeral
+/// Random ID of a node's membership in the cluster. Each session gets a new ID, which is part of the names of its ephemeral
 /// znodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MemberUuid(pub u128);
 
 impl fmt::Display for MemberUuid {
-    /// Formats the id as 32 lower-case hexadecimal digits.
+    /// Formats the ID as 32 lowercase hexadecimal digits.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
@@ -158,7 +159,7 @@ impl From<MemberUuid> for String {
     }
 }
 
-/// Error for a text that is not a membership id, which has 32 hexadecimal digits.
+/// The error returned when a string is not a membership ID (32 hexadecimal digits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a member UUID must be 32 hexadecimal digits")]
 pub struct InvalidUuid;

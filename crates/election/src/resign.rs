@@ -1,4 +1,4 @@
-//! Course of a term: recording it, handing over, resigning, and the release of `leader`.
+//! The lifecycle of a term: recording it, handing over, resigning, and deleting the znode `leader`.
 
 use clock::Instant;
 use failpoints::Bug;
@@ -16,41 +16,41 @@ pub enum ResignReason {
     NotReady,
     /// The dispatcher could not continue the term, for this reason. See [`Event::Resign`](crate::Event::Resign).
     Asked(String),
-    /// The term had to be given up at once, for this reason. See [`Event::GiveUp`](crate::Event::GiveUp).
+    /// The term had to be abandoned immediately, for this reason. See [`Event::GiveUp`](crate::Event::GiveUp).
     GivenUp(String),
-    /// The node's own work as leader ended unexpectedly, so that it has nothing to lead with.
+    /// The node's leader components stopped unexpectedly.
     EffectsEnded,
-    /// Another node is to lead.
+    /// The node is handing over leadership.
     Handover {
-        /// The node that is to lead.
+        /// The intended successor.
         to: NodeId,
     },
-    /// Another node is to lead, because it does better than this impaired one.
+    /// The node is impaired, and is handing over to a less impaired one.
     Outdone {
-        /// The node that is to lead.
+        /// The intended successor.
         to: NodeId,
         /// The impairment, as a clause.
         why: String,
     },
-    /// The task log does not commit, and another node is to try.
+    /// The task log does not commit, so another node should try to lead.
     Stalled,
     /// Another node leads, or has changed the znodes `leader` or `epoch`. Contains the details, for messages.
     Deposed(String),
     /// The term was suspended for longer than [`Settings::suspend_max`](crate::Settings::suspend_max).
     SuspendedTooLong,
-    /// The session expired or was given up.
+    /// The session expired or was abandoned.
     SessionLost(String),
     /// The node is leaving the cluster.
     Stopping,
 }
 
 impl ResignReason {
-    /// Returns whether the lease must end at once, without waiting for what was started for the term.
+    /// Returns whether the lease must be revoked immediately, without waiting for the term's work to stop.
     fn at_once(&self) -> bool {
         matches!(self, Self::GivenUp(_) | Self::Deposed(_) | Self::SuspendedTooLong | Self::SessionLost(_))
     }
 
-    /// Returns the node that is to lead next, if this is a handover.
+    /// Returns the intended successor, if this is a handover.
     pub fn successor(&self) -> Option<&NodeId> {
         match self {
             Self::Handover { to } | Self::Outdone { to, .. } => Some(to),
@@ -88,26 +88,26 @@ impl std::fmt::Display for ResignReason {
     }
 }
 
-/// Progress of giving up a term.
+/// The state of a resignation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Resignation {
     /// Epoch of the term.
     pub epoch: Epoch,
     /// Reason why the term ends.
     pub why: ResignReason,
-    /// Set once everything that was started for the term has ended.
+    /// Set once all of the term's work has stopped.
     pub ended: bool,
-    /// Set if the term is given up although something that was started for it has not ended. The lease then ends and the
-    /// znode `leader` is deleted anyway, and the node is no candidate until everything has ended.
+    /// Set if the term is abandoned before all of its work has stopped. The lease is then revoked and the znode `leader` is
+    /// deleted anyway, and the node is not a candidate until the work has stopped.
     pub overdue: bool,
-    /// Deadline by which everything that was started for the term must end.
+    /// Deadline by which all of the term's work must stop.
     pub until: Instant,
     lease_dropped: bool,
-    /// Set once the znode `leader` is deleted, or the session that owned it is over.
+    /// Set once the znode `leader` is deleted, or the session that owned it has expired or was abandoned.
     leader_gone: bool,
     releasing: Option<Instant>,
     retry_at: Instant,
-    /// Time at which the session is given up if the znode `leader` is not deleted by then. Set once everything has ended.
+    /// Time at which the session is abandoned if the znode `leader` still exists. Set once the term's work has stopped.
     release_by: Option<Instant>,
     plain: bool,
 }
@@ -129,7 +129,7 @@ impl Resignation {
         }
     }
 
-    /// Creates the resignation of a term for which nothing was started, so that only the znode `leader` has to be deleted.
+    /// Creates the resignation of a term that started no work, so that only the znode `leader` has to be deleted.
     pub(super) fn without_effects(epoch: Epoch, until: Instant) -> Self {
         let mut it = Self::new(epoch, ResignReason::Stopping, until, Instant::default());
         it.ended = true;
@@ -143,8 +143,8 @@ impl Resignation {
         self.releasing = None;
     }
 
-    /// Notes that the znode `leader` could not be deleted. The cause may be a change in the same transaction, such as a
-    /// handover to a node that has died, so further attempts make no other change.
+    /// Records that the znode `leader` could not be deleted. The cause may be another change in the same transaction, such as a
+    /// handover to a node that has crashed, so further attempts make no other change.
     pub(super) fn release_failed(&mut self, retry_at: Instant) {
         self.releasing = None;
         self.plain = true;
@@ -174,7 +174,7 @@ impl Resignation {
 }
 
 impl Election {
-    /// Begins to give up the current term, if its epoch is `epoch`.
+    /// Starts resigning from the current term, if its epoch is `epoch`.
     pub(super) fn resign(&mut self, epoch: Epoch, why: ResignReason, now: Instant, out: &mut Vec<Effect>) {
         if self.tenure().is_none_or(|tenure| tenure.epoch != epoch) {
             return;
@@ -187,8 +187,8 @@ impl Election {
         self.state = State::Resigning(resignation);
     }
 
-    /// Gives up the current term at once, even if a resignation is under way. The lease ends and the znode `leader` is
-    /// deleted without waiting for what was started for the term. The session's other znodes must stay until that has ended.
+    /// Abandons the current term immediately, even during a resignation. The lease is revoked and the znode `leader` is deleted
+    /// without waiting for the term's work to stop. The session's other znodes must remain until it has stopped.
     pub(super) fn give_up(&mut self, reason: String, now: Instant, out: &mut Vec<Effect>) {
         if let Some(epoch) = self.tenure().map(|tenure| tenure.epoch) {
             self.resign(epoch, ResignReason::GivenUp(reason.clone()), now, out);
@@ -205,7 +205,7 @@ impl Election {
         if let State::Claiming { until } = self.state
             && until <= now
         {
-            // The claim was not answered. The audit finds out whether it was committed.
+            // The claim timed out. The audit determines whether it was committed.
             self.state = State::Follower;
             self.survey_due = now;
             out.push(Effect::Audit);
@@ -245,8 +245,7 @@ impl Election {
         }
     }
 
-    /// Records in the znode `terms` that this term serves. After `forgive_after`, also records that earlier failures are
-    /// forgiven.
+    /// Records in the znode `terms` that this term is serving. After `forgive_after`, also clears earlier failures.
     fn record_term(&mut self, now: Instant, out: &mut Vec<Effect>) {
         if self.terms_pending.is_some_and(|until| until <= now) {
             self.terms_pending = None;
@@ -270,8 +269,8 @@ impl Election {
         out.push(Effect::WriteTerms { epoch, change });
     }
 
-    /// Returns the nodes whose failures can be forgiven: this node, because it serves, and nodes that are not candidates any
-    /// more.
+    /// Returns the nodes whose failures can be cleared: this node, because it is serving, and nodes that are no longer
+    /// candidates.
     fn forgivable(&self) -> Option<Vec<NodeId>> {
         let survey = self.survey.as_ref()?;
         let stands = |node: &NodeId| survey.candidates.iter().any(|candidate| candidate.node == *node);
@@ -319,13 +318,12 @@ impl Election {
         });
     }
 
-    /// Answers a pending handover request, right after the state of the election was read: resigns in favour of a candidate,
-    /// or refuses the request.
+    /// Processes a pending handover request right after a survey: resigns in favor of a candidate, or rejects the request.
     fn hand_over_if_asked(&mut self, epoch: Epoch, now: Instant, out: &mut Vec<Effect>) {
         let Some(index) = self.tickets.iter().position(|ticket| ticket.gave_up.is_none()) else { return };
         let line = self.line(now);
         let mut others = line.iter().filter(|ranked| ranked.node != self.settings.node);
-        // If this node's clock is wrong too, handing over to another such node makes nothing worse.
+        // If this node's clock is also skewed, handing over to another such node does no harm.
         let is_off = |ranked: &Ranked| ranked.clock_off && !self.clock_off;
         let outcome = match &self.tickets[index].to {
             None => others
@@ -382,13 +380,13 @@ impl Election {
             resignation.lease_dropped = true;
             out.push(Effect::DropLease { epoch });
         }
-        // After a long suspension, the link has had its chances.
+        // After a long suspension, the link has already had time to recover.
         let patience = if resignation.why == ResignReason::SuspendedTooLong { retry } else { answer + retry };
         if resignation.ended
             && !resignation.leader_gone
             && *resignation.release_by.get_or_insert(now + patience) <= now
         {
-            // A link can be good enough to keep the session alive and too bad for a release. No node could lead meanwhile.
+            // A link can be good enough to keep the session alive but too lossy for a release, which would block all other nodes.
             self.session_over(false, now, out);
             return self.advance_resignation(now, out);
         }
@@ -422,7 +420,7 @@ impl Election {
         }
     }
 
-    /// Notes that the znode `leader` is deleted or belongs to another node.
+    /// Records that the znode `leader` is deleted or belongs to another node.
     pub(super) fn released(&mut self, epoch: Epoch, now: Instant) {
         let State::Resigning(resignation) = &mut self.state else { return };
         if resignation.epoch != epoch {

@@ -22,7 +22,7 @@ impl Election {
             Seen::JoinFailed => self.session = Session::Joining { pending: None, retry_at },
             Seen::Connected => self.reconnected(now, out),
             Seen::Disconnected => self.disconnected(now),
-            // While joining, there is no session that could end.
+            // While joining, there is no session that could expire.
             Seen::Ended if self.sequence().is_some() => self.session_over(true, now, out),
             Seen::Ended => {}
             Seen::Leader(leader) => {
@@ -158,13 +158,13 @@ impl Election {
         {
             self.stall_seen = Some(now);
         }
-        // Usually the watch has reported the leader already. The epochs tell whether the survey is newer: each epoch has
-        // one leader, and `epoch` was read before `leader`.
+        // Usually the watch has already reported the leader. The epochs show whether the survey is newer: each epoch has one
+        // leader, and `epoch` was read before `leader`.
         let watched = self.leader.as_ref().map(|leader| leader.record.epoch);
         match (&survey.leader, watched) {
-            // No node can lead until an operator acts, so the known leader is forgotten. The ensemble may have been
-            // replaced, which makes epochs incomparable: a leader whose end the watch has missed would otherwise stay known
-            // for ever. If there is a leader, the next survey without an obstacle shows it.
+            // No node can lead until an operator acts, so clear the known leader. The ensemble may have been replaced, which
+            // makes epochs incomparable: if the watch missed the deletion of `leader`, the stale leader would otherwise remain
+            // indefinitely. If there is a leader, the next survey without an obstacle shows it.
             _ if survey.obstacle.is_some() => {
                 self.leader_epoch = None;
                 self.leader_is(None, now, out);
@@ -190,11 +190,10 @@ impl Election {
         self.survey_due = self.survey_due.min(now + self.survey_pause(now));
     }
 
-    /// Returns the time until the state of the election is read again, if no event asks for that earlier.
+    /// Returns the time until the next survey, unless an event triggers an earlier one.
     pub(super) fn survey_pause(&mut self, now: Instant) -> Duration {
         let Settings { claim_grace, .. } = *self.settings;
-        // Nodes that are no candidates need the data only for status reports. The watch on `leader` and rare surveys
-        // suffice.
+        // Nodes that are not candidates need the data only for status reports, so the watch on `leader` and rare surveys suffice.
         let stands = matches!(self.candidacy, Candidacy::Present { .. });
         let refresh = self.settings.refresh * if stands { 1 } else { 6 };
         let impatient = if self.leader.is_none() {
@@ -270,8 +269,8 @@ impl Election {
         }
     }
 
-    /// Handles the end of the session. `dead` is set if ZooKeeper has expired the session. Otherwise this node has given it
-    /// up, and the driver closes it.
+    /// Handles the end of the session. `dead` is set if ZooKeeper has expired the session. Otherwise this node has abandoned it,
+    /// and the driver closes it.
     pub(super) fn session_over(&mut self, dead: bool, now: Instant, out: &mut Vec<Effect>) {
         if let Some(epoch) = self.tenure().map(|tenure| tenure.epoch) {
             let why = if dead { "the session expired" } else { "the session was abandoned" };

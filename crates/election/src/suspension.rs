@@ -7,29 +7,29 @@ use proto::Epoch;
 
 use super::{Election, Settings, State, Tenure};
 
-/// Factor by which a term may be suspended for longer if that happens right after it has replaced another. ZooKeeper is then probably
-/// slow for all nodes, and each resignation would only cause another election.
+/// Factor by which the suspension limit is extended early in a term that replaced another. ZooKeeper is then probably slow for
+/// all nodes, and each resignation would only cause another election.
 const YOUNG_TERM_FACTOR: u32 = 4;
 
-/// Number of suspensions in a [`Series`] that each get the full time. Moderate packet loss rarely causes more.
+/// Number of suspensions in a [`Series`] that each get the full limit. Moderate packet loss rarely causes more.
 const TOLERATED: u8 = 2;
 
-/// Suspensions that each began within [`Settings::serve_deadline`] of the end of the previous one. Under heavy packet loss a leader
-/// resumes again and again, but gets little work done.
+/// Suspensions that each began within [`Settings::serve_deadline`] of the end of the previous one. Under heavy packet loss, a
+/// leader resumes repeatedly but does little work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Series {
     /// Number of completed suspensions, up to [`TOLERATED`].
     count: u8,
-    /// Their total duration.
+    /// Total duration of the completed suspensions.
     spent: Duration,
-    /// End of the last one.
+    /// End of the last suspension.
     pub(crate) resumed: Instant,
-    /// Set if the series began in a young term, so that the previous leader probably had the same problem.
+    /// Set if the series began early in the term, so that the previous leader probably had the same problem.
     inherited: bool,
 }
 
 impl Election {
-    /// Suspends this node's term, if it has one that is active.
+    /// Suspends this node's term, if it has an active one.
     pub(super) fn suspend(&mut self, now: Instant) {
         let State::Elected(tenure) = &self.state else { return };
         let Settings { serve_deadline, suspend_max, .. } = *self.settings;

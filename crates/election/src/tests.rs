@@ -1,4 +1,4 @@
-//! Invariants of the election that a single node can show, as short scripts of events.
+//! Tests of the invariants that are observable on a single node, as short scripts of events.
 
 use std::time::Duration;
 
@@ -44,13 +44,13 @@ pub(super) fn settings(node: &str) -> Settings {
     }
 }
 
-/// One election, a hand on its clock, and its effects since the last look.
+/// An election with a manually advanced clock.
 struct Bench {
     core: Election,
     now: Instant,
 }
 
-/// A survey of candidates in order of their sequence; ours is `me`.
+/// Returns a survey of candidates in sequence order. The local node is `me`.
 fn survey(epoch: i32, candidates: &[&str]) -> Survey {
     let candidate = |(sequence, name): (usize, &&str)| Candidate {
         node: name.parse().unwrap(),
@@ -105,7 +105,7 @@ impl Bench {
         self.event(Event::Tick)
     }
 
-    /// Ready, registered, and nobody leads.
+    /// Returns a node that is ready and registered, in a cluster without a leader.
     fn candidate() -> Self {
         let mut bench = Self::new();
         bench.seen(Seen::Leader(None));
@@ -114,7 +114,7 @@ impl Bench {
         bench
     }
 
-    /// Leads in epoch 1, in line before `other`.
+    /// Returns the leader of epoch 1, which ranks before `other`.
     fn elected() -> Self {
         let mut bench = Self::candidate();
         assert!(bench.surveyed(survey(0, &["me", "other"])).contains(&Effect::Claim { expect: 0 }));
@@ -214,7 +214,7 @@ fn no_node_claims_while_there_is_an_obstacle() {
     assert!(bench.surveyed(survey(0, &["me"])).contains(&Effect::Claim { expect: 0 }));
 }
 
-/// The watch never spoke of it: it came and went between two of its looks.
+/// The watch never reports this leader, as if the znode were created and deleted between two of its reads.
 #[test]
 fn an_obstacle_clears_the_known_leader_until_it_is_gone() {
     let mut bench = Bench::candidate();
@@ -236,11 +236,11 @@ fn whoever_is_passed_over_may_still_claim_and_a_leader_ends_the_race() {
     bench.pass(ms(5_000));
     bench.seen(Seen::Leader(leader("a", 4)));
     assert!(!claims(&bench.surveyed(survey(4, &["a", "me"]))));
-    // A survey that is older than what the watch has said does not bring back a leader that is gone.
+    // A survey that is older than the watch's last report does not restore a former leader.
     bench.seen(Seen::Leader(None));
     bench.surveyed(Survey { leader: leader("a", 4), ..survey(4, &["a", "me"]) });
     assert!(bench.core.leader().is_none());
-    // But one that is newer is believed, even if the watch has not spoken.
+    // A newer survey takes effect even without a report from the watch.
     bench.surveyed(Survey { leader: leader("b", 5), ..survey(5, &["a", "me"]) });
     assert_eq!(bench.core.leader(), leader("b", 5).as_ref());
     bench.surveyed(survey(5, &["a", "me"]));
@@ -268,7 +268,7 @@ fn a_refused_claim_is_not_an_election() {
     assert_eq!(bench.core.standing(), Standing::Follower);
     bench.surveyed(survey(0, &["me"]));
     assert!(bench.seen(Seen::ClaimFailed { unknown: true }).contains(&Effect::Audit));
-    // The answer of a claim that we had given up on: nobody was told, so it is released at once.
+    // A late response to an abandoned claim: the term was never announced, so it is released immediately.
     let effects = bench.seen(Seen::Claimed { epoch: Epoch(1) });
     assert_eq!(release(&effects), Some(&Release::Plain));
     assert_eq!(bench.core.standing(), Standing::Follower);
@@ -341,7 +341,7 @@ fn effects_that_do_not_end_cost_the_lease_and_the_place_in_the_line() {
     assert!(bench.event(Event::EffectsEnded(Epoch(1))).contains(&REGISTER));
 }
 
-/// Something blocks a thread: nobody can end the effects, so nothing waits for them.
+/// A blocked thread prevents the term's work from stopping, so the election does not wait for it.
 #[test]
 fn giving_up_a_term_waits_for_nothing() {
     let before: [fn(&mut Bench) -> Vec<Effect>; 3] = [
@@ -362,7 +362,7 @@ fn giving_up_a_term_waits_for_nothing() {
         assert!(effects.contains(&Effect::Withdraw), "{effects:?}");
         bench.seen(Seen::Released { epoch: Epoch(1) });
         bench.seen(Seen::Withdrawn);
-        // It comes back: ready, but nothing of the term may be alive before it stands again.
+        // The node becomes ready again, but registers as a candidate only after the term's work has stopped.
         assert!(!bench.event(Event::Ready(true)).contains(&REGISTER));
         assert!(bench.event(Event::EffectsEnded(Epoch(1))).contains(&REGISTER));
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A survey in which the clocks of some candidates are off.
+/// Returns a survey in which the candidates in `off` have skewed clocks.
 fn clocks(epoch: i32, candidates: &[&str], off: &[&str]) -> Survey {
     let mut survey = survey(epoch, candidates);
     for candidate in &mut survey.candidates {
@@ -16,7 +16,7 @@ fn a_leader_with_a_wrong_clock_yields_to_a_node_with_a_right_one() {
     let rows: [(&[&str], &[&str], bool); 4] = [
         (&["me", "other"], &["me"], true),
         (&["me"], &["me"], false),
-        // The service's own clock is off, then: none is preferred.
+        // ZooKeeper's own clock is skewed in this case, so neither node is preferred.
         (&["me", "other"], &["me", "other"], false),
         (&["other", "me"], &["other"], false),
     ];

@@ -1,4 +1,4 @@
-//! Invariant 11: an impaired leader hands over if, and only if, another candidate does better.
+//! Invariant 11: an impaired leader hands over if, and only if, another candidate has better connectivity.
 
 use failpoints::Bug;
 
@@ -17,7 +17,7 @@ fn reported(reports: [Option<Reach>; 3]) -> Survey {
     survey
 }
 
-/// Shows a leader the same survey for longer than the hysteresis, and returns why it resigns.
+/// Repeats a survey after the hysteresis has elapsed, and returns the leader's reason for resigning, if any.
 fn verdict(mut bench: Bench, survey: &Survey) -> Option<ResignReason> {
     bench.surveyed(survey.clone());
     assert_eq!(bench.core.resigning(), None, "one survey is not enough");
@@ -56,7 +56,7 @@ fn a_leader_hands_over_only_to_a_candidate_that_does_strictly_better() {
         ([Some(ISOLATED), None, None], None),
         // A candidate whose results are older than the leader's failure.
         ([Some(Reach { round: 7, ..MISSES_ONE }), Some(FINE), None], None),
-        // A candidate that does not know the member that the leader misses.
+        // A candidate that is not yet aware of the member that the leader cannot reach.
         ([Some(MISSES_ONE), Some(unaware), None], None),
     ] {
         assert_eq!(successor(&reported(reports)).as_deref(), expected, "{reports:?}");

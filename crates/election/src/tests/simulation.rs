@@ -1,8 +1,8 @@
-//! A small simulated simulation for the election: N nodes, one ZooKeeper, sessions, leases; faults from a script.
+//! A simulation of the election: several nodes and one ZooKeeper, with sessions, leases and scripted faults.
 //!
-//! Time is virtual and every choice comes from one seed. The simulation checks after each step what must always hold
-//! (at most one node per epoch, at most one inside its lease, deadlines everywhere, nothing deleted under living
-//! effects) and in the end that the cluster has recovered.
+//! Time is virtual, and every random choice derives from one seed. The simulation checks the invariants after each step (at most
+//! one leader per epoch, at most one valid lease, a deadline in every state, no deletion of `leader` while the term's work is
+//! running), and finally that the cluster has recovered.
 
 mod faulty;
 mod zookeeper;
@@ -38,7 +38,7 @@ enum Fault {
     CutAll {
         ms: u64,
     },
-    /// The next answers are lost, though what was asked is done.
+    /// The next `count` requests are executed, but their responses are lost.
     LoseAnswers {
         node: usize,
         count: u8,
@@ -63,7 +63,7 @@ enum Fault {
     },
 }
 
-/// How a node's supervisor behaves.
+/// The timing of a node's supervisor.
 #[derive(Clone, Copy, Debug)]
 struct Manner {
     serves_after_ms: Option<u64>,
@@ -88,7 +88,7 @@ struct Node {
     session: SessionId,
     connected: bool,
     lease: Option<Lease>,
-    /// The newest term whose effects live.
+    /// The newest term whose work is running.
     effects: Option<Epoch>,
     manner: Manner,
     last: Standing,
@@ -109,7 +109,7 @@ enum Action {
         generation: Generation,
         effect: Effect,
     },
-    /// Read `leader` as it is now, as a watch does.
+    /// Reads the current content of `leader`, as a watch does.
     Watch {
         node: usize,
         incarnation: u64,
@@ -171,7 +171,7 @@ struct ZooKeeper {
     candidates: BTreeMap<SessionId, (NodeId, Incarnation, u64, bool)>,
     priorities: BTreeMap<NodeId, i32>,
     terms: Terms,
-    /// Live sessions, and since when each is out of touch.
+    /// Live sessions, each with the time at which it was disconnected, if it is.
     sessions: BTreeMap<SessionId, Option<Instant>>,
     sequence: u64,
 }
@@ -351,7 +351,7 @@ impl Simulation {
         self.supervise(index, incarnation);
     }
 
-    /// What the supervisor does on a change of role.
+    /// Simulates the supervisor's reaction to a change of role.
     fn supervise(&mut self, index: usize, incarnation: u64) {
         let standing = self.nodes[index].core.standing();
         if standing == self.nodes[index].last {
@@ -457,7 +457,7 @@ impl Simulation {
         }
         self.zk.sessions.insert(session, None);
         self.nodes[index].connected = true;
-        // The client may report the cut only now, together with its end.
+        // The client may report the disconnection only now, together with the reconnection.
         self.seen(index, incarnation, Seen::Disconnected);
         self.seen(index, incarnation, Seen::Connected);
         self.after(5, Action::Watch { node: index, incarnation });
@@ -531,7 +531,7 @@ impl Simulation {
         }
     }
 
-    /// What must hold after each step.
+    /// Checks that at most one leader has a valid lease (invariant 2).
     fn check(&self) {
         let active: Vec<&NodeId> = self
             .nodes
@@ -545,7 +545,7 @@ impl Simulation {
         assert!(active.len() <= 1, "{active:?} all lead inside their leases at {:?} (invariant 2)", self.now);
     }
 
-    /// The one node that leads and serves.
+    /// Returns the index of the serving leader, if any.
     fn serving(&self) -> Option<usize> {
         let leading = |node: &Node| matches!(node.core.standing(), Standing::Elected(_));
         let found = self.nodes.iter().position(|node| node.up && leading(node))?;

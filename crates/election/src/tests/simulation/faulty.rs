@@ -1,4 +1,4 @@
-//! Scripts of faults for the simulation, and what has to hold under them.
+//! Fault scripts for the simulation, and the properties that must hold under them.
 
 use proptest::prelude::*;
 
@@ -35,14 +35,14 @@ proptest! {
         faults in faults(),
         mut manners in prop::collection::vec(manner(), 3),
     ) {
-        // At least one can serve, or there is nothing to recover to.
+        // Recovery requires at least one node that can serve.
         manners[2].serves_after_ms = Some(50);
         let mut simulation = Simulation::new(&manners, seed);
         for (when, fault) in faults {
             simulation.after(when, Action::Inject(fault));
         }
         simulation.run(ms(75_000));
-        // Effects that take 30 s to end and hold-downs of 12 s have passed by then.
+        // Long enough for work that takes 30 s to stop, and for hold-downs of 12 s to expire.
         simulation.run(ms(90_000));
         for _ in 0..100 {
             simulation.run(ms(500));

@@ -1,4 +1,4 @@
-//! The simulation's one ZooKeeper: what it does with requests, and who hears of it.
+//! The simulated ZooKeeper: request handling and watch notifications.
 
 use proto::{Epoch, Incarnation};
 
@@ -8,7 +8,7 @@ use crate::record::{LeaderRecord, MemberUuid};
 use crate::{Effect, Event, Generation, LeaderSeen, Seen, Standing, Survey};
 
 impl Simulation {
-    /// What ZooKeeper does with a request, if it gets it.
+    /// Executes a request if it reaches ZooKeeper, and schedules the response or the failure.
     pub(super) fn execute(
         &mut self,
         index: usize,
@@ -181,7 +181,7 @@ impl Simulation {
         }
     }
 
-    /// The leader watches candidates and priorities.
+    /// Notifies the leader, which watches the candidates and priorities.
     pub(super) fn stir(&mut self) {
         for node in 0..self.nodes.len() {
             if self.nodes[node].last != Standing::Follower && self.nodes[node].connected {
