@@ -1,7 +1,7 @@
 //! Checks whether a caller other than an operator can cause a task to run.
 //!
-//! **Invariant:** stored tasks and schedules pass the same checks as new ones. The rights that their owner had when it created them
-//! do not count.
+//! **Invariant:** stored tasks and schedules pass the same checks as new ones. The rights that their owner had when creating them
+//! are irrelevant.
 //!
 //! A denial is a [forbidden](ApiError::is_forbidden) error that explains the missing right.
 

@@ -11,11 +11,11 @@ pub enum Shape {
     List,
     /// Values by key; a repeatable flag with `KEY=VALUE`.
     Table,
-    /// The option `command`: a program and its arguments.
+    /// The option `command`: an executable and its arguments.
     Arguments,
     /// The option `payload`: bytes, which [`Document::set_payload`] sets.
     Payload,
-    /// The option `after`: conditions by the name or id of a task.
+    /// The option `after`: conditions by the name or ID of a task.
     Dependencies,
 }
 
@@ -50,7 +50,7 @@ pub struct TaskOption {
     pub placeholder: &'static str,
     /// True if values may be confidential, so that `config diff` does not print them.
     pub is_confidential: bool,
-    /// True if releases before feature level 3 do not know the option.
+    /// True if releases before feature level 3 do not support the option.
     pub needs_third_level: bool,
     pub(crate) set: fn(&mut Document, &str, &str) -> Result<(), String>,
     pub(crate) get: fn(&Document) -> Values,

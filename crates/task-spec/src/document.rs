@@ -8,7 +8,7 @@ use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, check_keys, che
 use crate::options::{COMMAND, KIND, PAYLOAD, params, params_payload};
 use crate::{EXEC, Scope, TaskOption};
 
-/// The options of one task, as a format has read them.
+/// The options of one task, as read from any input format.
 #[derive(Debug)]
 pub struct Document {
     pub(crate) spec: TaskSpec,
@@ -35,7 +35,7 @@ pub enum Invalid {
     /// A task of kind `exec` has a payload.
     #[error("a task of kind exec requires a command, not a payload")]
     PayloadForExec,
-    /// A task of another kind has an option of commands.
+    /// A task of another kind has an option that applies only to commands.
     #[error("`{spelling}` applies only to kind exec: use a payload for kind {kind:?}")]
     NeedsExec {
         /// The option as it is written in the input.
@@ -61,7 +61,7 @@ pub enum Invalid {
     /// A rate, fairness key, unique key or debounce delay is invalid.
     #[error("{0}")]
     Keys(String),
-    /// A task that runs a job has a kind, a payload or an option of commands. Contains that option as it is written in the input.
+    /// A task that runs a job has a kind, a payload or a command option. Contains that option as it is written in the input.
     #[error("cannot use `{0}` when running a job: set this in the job's steps")]
     NotForJob(String),
     /// A task has parameters but no job.
@@ -118,7 +118,7 @@ impl Document {
         self.given.iter().find(|(given, _)| given.name == option.name).map(|(_, spelling)| spelling.as_str())
     }
 
-    /// Returns true if an option of commands was given.
+    /// Returns true if an option that applies only to commands was given.
     pub fn has_command_options(&self) -> bool {
         self.command_options().next().is_some()
     }
@@ -149,7 +149,7 @@ impl Document {
         std::mem::take(&mut self.after)
     }
 
-    /// Returns everything that is wrong with the combination of options. The cluster's limits are checked after the conversion.
+    /// Returns all problems with the combination of options. The cluster's limits are checked after the conversion.
     pub fn problems(&self) -> Vec<Invalid> {
         let mut problems = Vec::new();
         let is_given = |name| self.given.iter().any(|(option, _)| option.name == name);
@@ -222,5 +222,6 @@ impl Document {
     }
 }
 
-/// Upper bound on a kind in messages, in bytes. Each option of commands repeats it, and its length is not checked yet.
+/// Upper bound on a kind in messages, in bytes. The error for each command option repeats the kind, whose length is not checked
+/// yet.
 const KIND_BYTES_SHOWN: usize = 128;

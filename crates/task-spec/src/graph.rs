@@ -1,8 +1,8 @@
-//! Dependency graph of a batch file or an HTTP request: resolves names, sorts tasks behind their dependencies, and inserts joins
-//! where a task has more dependencies than a record can hold.
+//! The dependency graph of a batch file or an HTTP request: resolves names, sorts tasks topologically, and inserts joins where a
+//! task has more dependencies than a record can hold.
 //!
-//! A join is a task of kind `noop` that depends on some of them. A report on 500 copies, for example, gets eight joins. The
-//! end of a copy then changes one short record instead of a long one.
+//! A *join* is a task of kind `noop` that depends on some of them. For example, a task with 500 dependencies gets eight joins.
+//! When a dependency finishes, one short record then changes instead of a long one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +11,21 @@ use proto::api::{Submission, Submitted};
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
 use proto::worker::JOIN_PREFIX;
 
-/// Upper bound on the dependencies of one task in a graph. If a task's own record cannot hold all of them, additional tasks
-/// (*joins*) are inserted that each wait for a part of the dependencies.
+/// Upper bound on the dependencies of one task in a graph. If the task's own record cannot hold all of them, joins are inserted.
 const AFTER_MAX: usize = 10_000;
 
 /// Upper bound on the dependencies of all tasks in a batch file, with patterns expanded. A pattern in every line would otherwise
-/// cost the square of the file's size. Enough for two stages of 1,400 tasks in which each waits for the whole first stage.
+/// have a cost quadratic in the file's size. Allows two stages of 1,400 tasks in which each waits for the whole first stage.
 const DEPENDENCIES_MAX: usize = 2_000_000;
 
-/// Upper bound in bytes on a task's idempotency key, if keys for its *joins* are derived from it. (A join is an additional task
-/// that waits for a part of the dependencies.) A longer key leaves no space for the number that is appended.
+/// Upper bound on a task's idempotency key, in bytes, if keys for its joins are derived from it. A longer key leaves no room for
+/// the appended number.
 const KEY_BYTES_MAX: usize = 240;
 
 /// The maximum length of a task's name in bytes, which [`TaskSpec::check`] enforces. A `ref` can be longer.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Odd constant from which the ids of joins are derived: 2^128 divided by the golden ratio, whose multiples are evenly spread.
+/// Odd constant from which the IDs of joins are derived: 2^128 divided by the golden ratio, whose multiples are evenly spread.
 const JOIN_ID_STEP: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// Origin of a graph, which determines its limits and how errors name a task.
@@ -79,7 +78,7 @@ pub struct Entry {
     pub position: usize,
     /// Name that other tasks of the graph use for this one, from the field `ref`.
     pub name: Option<String>,
-    /// Tasks that this one depends on, each with the result to wait for. A task is named by its `ref` or its id; `copy-*` names
+    /// Tasks that this one depends on, each with the required result. A task is named by its `ref` or its ID; `copy-*` names
     /// every task whose `ref` begins with `copy-`.
     pub after: Vec<(String, Condition)>,
     /// The task, without these dependencies.
@@ -95,11 +94,11 @@ pub struct Item {
     pub join: bool,
     /// Name that other tasks of the graph use for this one, from the field `ref`.
     pub name: Option<String>,
-    /// The task, with the ids of its dependencies.
+    /// The task, with the IDs of its dependencies.
     pub submission: Submission,
 }
 
-/// A task of the source, or a *join*: an additional task that waits for a part of another task's dependencies.
+/// A task from the source, or a join.
 struct Node {
     position: usize,
     name: Option<String>,
@@ -117,8 +116,8 @@ enum On {
     There(TaskId),
 }
 
-/// Turns entries into tasks that can be submitted in this order: each one comes after its dependencies.
-/// Inserts additional tasks (*joins*) where a task has more dependencies than its record can hold.
+/// Converts entries to tasks in submission order: each one comes after its dependencies. Inserts additional tasks (*joins*) where
+/// a task has more dependencies than its record can hold.
 ///
 /// # Errors
 /// A name is unknown or ambiguous, the graph has a cycle, or it exceeds a limit.
@@ -172,10 +171,10 @@ pub fn without_joins<T>(
     tasks
 }
 
-/// Adds dependencies to a task that is not part of a graph, and so names them by id.
+/// Adds dependencies, given by ID, to a task that is not part of a graph.
 ///
 /// # Errors
-/// A name is not a task id.
+/// A name is not a task ID.
 pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), String> {
     for (name, on) in after {
         let task = name
@@ -240,7 +239,7 @@ struct Names<'a> {
     source: Source,
     /// Each `ref` with the index of its task, sorted.
     sorted: Vec<(&'a str, usize)>,
-    /// The index of each task by its id, which a request may choose and refer to.
+    /// The index of each task by its ID, which a request may choose and refer to.
     by_id: BTreeMap<TaskId, usize>,
     /// For each task, the last task that depends on it.
     named_by: Vec<Option<usize>>,
@@ -291,8 +290,7 @@ impl Names<'_> {
     }
 }
 
-/// Inserts additional tasks that each wait for a part of the dependencies of the task at `index`, until the number of its direct
-/// dependencies is within the limit.
+/// Inserts joins for the task at `index` until the number of its direct dependencies is within the limit.
 fn join(nodes: &mut Vec<Node>, index: usize) {
     let mut joins = 1;
     while nodes[index].after.len() > Rules::AFTER_MAX {
@@ -304,8 +302,8 @@ fn join(nodes: &mut Vec<Node>, index: usize) {
             let whose = of.name.as_deref().or(nodes[index].name.as_deref()).unwrap_or("a task");
             spec.name = Some(format!("{JOIN_PREFIX}{}", whose.chars().take(40).collect::<String>()));
             spec.priority = of.priority;
-            // A repeated submission finds the joins of the first by their derived keys or ids. It must find them only if it
-            // also finds their dependencies: otherwise the task would wait for those of the first submission.
+            // A repeated submission finds the joins of the first by their derived keys or IDs. It must find them only if it also
+            // finds their dependencies: otherwise the task would wait for those of the first submission.
             let is_found_again = |(on, _): &(On, Condition)| match *on {
                 On::Here(other) => nodes[other].submission.spec.idempotency_key.is_some(),
                 On::There(_) => true,
@@ -407,7 +405,7 @@ mod tests {
         }
     }
 
-    /// Returns the ids and keys of the joins of a task with a fixed id and key, whose 65 dependencies have ids from `first`.
+    /// Returns the IDs and keys of the joins of a task with a fixed ID and key, whose 65 dependencies have IDs from `first`.
     fn joins(first: u128, are_keyed: bool) -> Vec<(TaskId, Option<String>)> {
         let dependency = |n| entry(first + n, &format!("n{n}"), &[], are_keyed.then(|| format!("k{n}")));
         let entries = (0..65).map(dependency).chain([entry(1, "x", &["n*"], Some("x".to_owned()))]);

@@ -16,7 +16,7 @@ pub enum Dialect {
     /// A batch file, which may come from a script or a spreadsheet: `"5"` is a number, `5` is a string, and a single value is a
     /// list. The payload is retained byte for byte. The function prints a warning.
     Batch(fn(&str)),
-    /// An HTTP request. The payload loses its white space, and a list is a payload's bytes.
+    /// An HTTP request. White space is removed from a JSON payload, and an array is read as the payload's bytes.
     Http,
 }
 
@@ -48,8 +48,8 @@ impl fmt::Display for Error {
     }
 }
 
-/// Reads `fields` into `document`, and returns the task's [`REF`]. A field that is `null` counts as missing. `others` are the names
-/// that the caller has already taken out, for suggestions.
+/// Reads `fields` into `document`, and returns the task's [`REF`]. A field that is `null` counts as missing. `others` are the
+/// field names that the caller has already removed, and are used for suggestions.
 ///
 /// # Errors
 /// A field is unknown, repeats an option, or has an invalid value.
@@ -123,7 +123,7 @@ impl Dialect {
                     }
                 }
             }
-            // Retains the order, and both of two equal names.
+            // Preserves the order and any duplicate names.
             (Shape::Dependencies, Some(b'{')) => {
                 for (task, on) in raw::entries(json)? {
                     let on = if raw::is_null(on) { SUCCESS.to_owned() } else { self.text(form, on)? };
@@ -209,14 +209,14 @@ impl Dialect {
     }
 }
 
-/// Condition of a dependency that names none.
+/// The default condition of a dependency.
 const SUCCESS: &str = "success";
 
-/// Parses a whole number in any of JSON's notations.
+/// Parses an integer in any of JSON's notations.
 pub(crate) fn whole(text: &str) -> Option<i64> {
     text.parse().ok().or_else(|| {
         let number: f64 = text.parse().ok()?;
-        // Within the range in which every whole number has its own `f64`.
+        // Within this range, an `f64` represents every integer exactly.
         (number.fract() == 0.0 && number.abs() < 9e15).then_some(number as i64)
     })
 }

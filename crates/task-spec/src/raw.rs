@@ -13,7 +13,7 @@ const ENTRIES_MAX: usize = 100_000;
 /// Upper bound on a string or a field's name, in bytes of JSON: the largest payload with every byte escaped.
 const SCALAR_BYTES_MAX: usize = 6 * proto::PAYLOAD_BYTES_MAX + 2;
 
-/// The fields of an object, each as its text. Of two fields with the same name, the later one counts.
+/// The fields of an object, each as its text. If a name is repeated, the last field wins.
 pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// The fields of an object in the order of the text, including repeated names.

@@ -1,4 +1,4 @@
-//! Spellings of releases 1 and 2, which remain valid.
+//! Option spellings from releases 0.1 and 0.2, which remain valid.
 //!
 //! This file is frozen: a new option has one name, and needs no entry here.
 
@@ -68,8 +68,8 @@ pub fn flag_alias(name: &str) -> Option<&'static str> {
 }
 
 /// Returns true if a field of an HTTP request has the name of an option, but the type of the stored form: `retries` as an object,
-/// or `umask` as a decimal number. The latter does not apply beside `command`, which no release accepted: the same document would
-/// mean another mode in a batch file.
+/// or `umask` as a decimal number. The latter does not apply together with `command`, a combination that no release accepted: the
+/// same document would mean a different mode in a batch file.
 pub fn is_stored_form(name: &str, json: &RawValue, has_command: bool) -> bool {
     match (name, json.get().as_bytes().first()) {
         ("retries", Some(b'{')) => true,
@@ -147,8 +147,8 @@ fn limits<T: DeserializeOwned + Default>(
     limits.map_err(|error| invalid(text::unknown_field(&error.to_string(), "see `taskd task submit --help`")))
 }
 
-/// Returns the first problem of a task in an HTTP request. Without `command`, a request may do what releases permitted: pass the
-/// payload of kind `exec` directly, and leave the validation of `argv` and its options to the node that runs the task.
+/// Returns the first problem of a task in an HTTP request. Without `command`, a request may do what earlier releases permitted:
+/// pass the payload of kind `exec` directly, and leave the validation of `argv` and its options to the node that runs the task.
 pub fn http_problem(document: &Document) -> Option<Invalid> {
     let given = |name| option(name).and_then(|option| document.spelling(option));
     let has_raw_payload = given("kind").is_some() && !document.has_command_options();
@@ -157,7 +157,7 @@ pub fn http_problem(document: &Document) -> Option<Invalid> {
         Invalid::EmptyCommand | Invalid::EmptyUser | Invalid::Secret(_) => {
             given("command") == Some("command")
         }
-        // The leader rejects it, for this task alone.
+        // The leader rejects an empty key, which fails only this task.
         Invalid::EmptyKey => false,
         _ => true,
     })

@@ -32,8 +32,8 @@ struct Command {
 }
 
 impl Requirements {
-    /// Derives the requirements from the payload of a task of kind `exec`. Other kinds have none. Neither has an invalid payload,
-    /// which the runner reports.
+    /// Derives the requirements from the payload of a task of kind `exec`. Other kinds have none, and neither does an invalid
+    /// payload, which the runner reports.
     pub fn of(spec: &TaskSpec) -> Self {
         // Serde would also read an array, by position. A payload beyond the limit is rejected anyway.
         let is_command = spec.kind == EXEC

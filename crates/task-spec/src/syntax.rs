@@ -19,9 +19,9 @@ pub enum Form {
     Content,
     /// The value of a job's parameter: any text. JSON and TOML may write a number, a boolean or, for a list, an array.
     Parameter,
-    /// A whole number within these inclusive bounds, which its type or `TaskSpec::check` enforces.
+    /// An integer within these inclusive bounds, which its type or `TaskSpec::check` enforces.
     Range(i64, i64),
-    /// A whole number with this minimum.
+    /// An integer with this minimum.
     AtLeast(u32),
     /// A duration with a unit: `90s`.
     Duration,
@@ -39,7 +39,7 @@ pub enum Form {
     Rate,
     /// `true` or `false`. The flag takes no value.
     Boolean,
-    /// One of these words.
+    /// One of these keywords.
     Word(&'static [&'static str]),
 }
 
@@ -176,7 +176,7 @@ pub(crate) const fn at_least(min: u32) -> Syntax<u64> {
     Syntax { form: Form::AtLeast(min), parse: parse_number, print: u64::to_string }
 }
 
-/// Returns the syntax of an enum whose variants serde calls `names`.
+/// Returns the syntax of an enum whose variants are serialized as `names`.
 const fn words<T: serde::Serialize + serde::de::DeserializeOwned>(
     names: &'static [&'static str],
 ) -> Syntax<T> {
