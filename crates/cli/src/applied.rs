@@ -16,7 +16,7 @@ impl Recorder {
         Self(watch::Sender::new(file.and_then(Applied::of)))
     }
 
-    /// Runs `reload`, and then records the changes that it has accepted. It returns `None` if the file could not be loaded.
+    /// Runs `reload` and records the changes that it accepted. `reload` returns `None` if the file could not be loaded.
     pub(super) fn reload(&self, reload: impl FnOnce() -> Option<Accepted>) {
         let current = self.0.borrow().as_ref().and_then(|applied| Applied::of(&applied.file));
         let Some(accepted) = reload() else { return };

@@ -145,7 +145,7 @@ fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
     text
 }
 
-/// Returns whether the cluster has an archive. Returns `None` if that is unknown, or if no person would see a hint.
+/// Returns whether the cluster has an archive. Returns `None` if that is unknown, or if stderr is not a terminal.
 async fn exists_for_hint(client: &Client) -> Option<bool> {
     if !output::progress_is_seen() {
         return None;
@@ -164,12 +164,12 @@ pub(super) async fn hint(client: &Client, hint: &str) {
     }
 }
 
-/// Explains why a list of the history may be incomplete.
+/// Explains why a `--history` listing may be incomplete.
 pub(super) async fn explain_history(client: &Client) {
     let Some(status) = status_for_hint(client).await else { return };
     match status.archive {
         None => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
-        // A later leader includes this warning in the list.
+        // From the fourth feature level on, the leader includes this warning in the list.
         Some(archive) if !archive.corrupt_files.is_empty() && status.level < Some(proto::level::FOURTH) => {
             output::say("note: corrupt files in the archive were skipped (see taskd archive status)");
         }

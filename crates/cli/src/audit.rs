@@ -10,7 +10,7 @@ use crate::exit::Exit;
 
 const HEADER: [&str; 5] = ["TIME", "CALLER", "NODE", "RESULT", "REQUEST"];
 
-/// Length of a task's id.
+/// The number of hexadecimal digits in a task ID.
 const ID_DIGITS: usize = 32;
 
 pub(super) async fn run(client: &Client, output: Output, args: &AuditArgs) -> Result<Exit, Failure> {
@@ -19,7 +19,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &AuditArgs) -> Re
     let (more, missing) = loop {
         let page = client.audit(args.filter(entries.len(), until_ms)).await?;
         let known = entries.len();
-        // The next page begins with the last moment of this one, which may have further entries.
+        // Pages overlap by one millisecond, because several entries can have the same timestamp.
         let new: Vec<_> = page.entries.into_iter().filter(|entry| !entries.contains(entry)).collect();
         entries.extend(new);
         until_ms = entries.last().map(|last| last.at_ms + 1);
@@ -60,7 +60,7 @@ fn row(entry: &AuditEntry) -> (Tone, Vec<String>) {
     (tone, cells)
 }
 
-/// Describes a call: its name, its objects, the order, and the error.
+/// Describes a request: its name, objects, details and error message.
 fn what(entry: &AuditEntry) -> String {
     const OBJECTS_MAX: usize = 3;
     const CHARS_MAX: usize = 160;

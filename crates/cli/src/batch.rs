@@ -92,8 +92,8 @@ pub(super) async fn run(
     exit
 }
 
-/// Returns by line whether a task differs from the existing one with its idempotency key, and warns about those that do.
-/// Returns `None` if the user skips the comparison with Ctrl-C.
+/// Returns, for each line, whether its task differs from the existing one with the same idempotency key, and warns about those
+/// that do. Returns `None` if the user skips the comparison with Ctrl-C.
 async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> Option<BTreeMap<usize, bool>> {
     if !answers.iter().any(|answer| matches!(answer, Submitted::Existing { .. })) {
         return Some(BTreeMap::new());
@@ -169,7 +169,7 @@ fn report(
             if refused <= 10 {
                 output::say(&format!("taskd: line {}: {}", item.position, output::clean(&error.message)));
             }
-            // A task with an unknown result determines the exit code; refused ones can simply be submitted again.
+            // An unknown result takes precedence in the exit code, because rejected tasks can simply be resubmitted.
             if worst.is_none() || error.kind == ApiErrorKind::Unknown {
                 worst = Some(error.clone());
             }
@@ -184,8 +184,7 @@ fn report(
     }
 }
 
-/// Pairs each task of the file with its answer, in the order of the file. Leaves out joins, which are additional tasks that are
-/// not in the file.
+/// Pairs each task with its submission result, in file order. Omits joins, which are generated tasks that are not in the file.
 fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'a Submitted)> {
     let mut rows =
         task_spec::graph::without_joins(items.iter().map(|item| (item, item.position, item.join)), answers);
@@ -193,7 +192,7 @@ fn ordered<'a>(items: &'a [Item], answers: &'a [Submitted]) -> Vec<(&'a Item, &'
     rows
 }
 
-/// Prints the ids of the accepted tasks as text, or the result of every task as JSON.
+/// Prints the IDs of the accepted tasks as text, or the result of every task as JSON.
 fn print(
     output: Output,
     rows: &[(&Item, &Submitted)],

@@ -15,12 +15,12 @@ use super::failure::Failure;
 use super::output::{self, Output, json, tasks};
 use crate::exit::Exit;
 
-/// Time for which the order is repeated after its answer was lost. Long enough for a failover.
+/// How long a request is retried after its response was lost. Long enough for a failover.
 const REPEAT_FOR: Duration = Duration::from_secs(60);
-/// Pause before the order is repeated.
+/// The delay before a request is retried.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A bulk operation as the user has requested it.
+/// A bulk operation and its command-line options.
 pub(super) struct Request {
     pub(super) action: GroupAction,
     pub(super) order: BulkOrder,
@@ -179,7 +179,7 @@ pub(super) fn confirm(action: &str) -> Result<(), Failure> {
     }
 }
 
-/// Gives the order, and gives it again if the leader was lost before it answered. No task is changed twice.
+/// Sends the request, and retries it if the leader was lost before it responded. No task is changed twice.
 async fn carry_out(
     order: &BulkOrder,
     send: impl AsyncFn(&BulkOrder) -> Result<BulkDone, CallError>,

@@ -1,4 +1,4 @@
-//! `taskd cert`: the cluster's CA, and bundles for nodes and clients. No node is asked.
+//! `taskd cert`: manages the cluster's CA and the bundles of nodes and clients, without contacting a node.
 
 mod bundles;
 mod files;
@@ -22,15 +22,15 @@ use super::output::{self, Output, now_ms};
 use super::own_certificate;
 use crate::exit::Exit;
 
-/// Returns the path of the user's own bundle, which every command finds there.
+/// Returns the default path of the user's client bundle.
 fn own_bundle() -> PathBuf {
     std::env::home_dir().unwrap_or_else(|| "/".into()).join(own_certificate::OWN)
 }
 
-/// Certificate of this machine's node, where the documents put it.
+/// The documented path of the local node's bundle.
 const NODE: &str = "/etc/taskd/node.pem";
 
-/// Makes, renews or retires the CA. Each step that is done already changes nothing.
+/// Creates, renews or retires the CA. Repeating a completed step has no effect.
 pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
     let changes = args.renew || args.retire || args.new_password;
     let folder = Folder::open(args.dir.path.as_deref(), !changes)?;
@@ -88,7 +88,7 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Explains that this machine's node has a certificate by a CA that is elsewhere.
+/// Returns the error for creating a CA on a machine whose node already has a certificate from another CA.
 fn second() -> Failure {
     let message = format!(
         "this machine already has a node certificate, {NODE}, and certificates from a second CA would not work \
@@ -120,7 +120,7 @@ fn report(output: Output, ca: &Authority, path: &Path, changed: bool) -> Result<
     Ok(output.either(json, text)?)
 }
 
-/// Returns true if only the former CA vouches for a node or client.
+/// Returns true if a certificate is unexpired and was not signed by the current CA.
 fn needs_former(one: &Issued, ca: &Authority) -> bool {
     one.facts.not_after_ms > now_ms() && !one.facts.is_signed_by(ca.certificate())
 }
@@ -145,7 +145,7 @@ fn first_round(issued: &[Issued], flag: &str) -> String {
     )
 }
 
-/// Returns the lines that make the bundles of `issued` again. Empty if there are none.
+/// Returns the commands that reissue the bundles of `issued`, or an empty string if there are none.
 fn commands<'a>(issued: impl IntoIterator<Item = &'a Issued>, flag: &str) -> String {
     let (nodes, clients): (Vec<_>, Vec<_>) = issued.into_iter().partition(|one| one.is_node());
     let mut lines = String::new();
@@ -163,7 +163,7 @@ fn commands<'a>(issued: impl IntoIterator<Item = &'a Issued>, flag: &str) -> Str
     }
 }
 
-/// Describes a folder whose CA has signed certificates and is not there.
+/// Returns the error for a directory that has issued certificates but no CA file.
 fn lost(path: &Path) -> Failure {
     let path = path.display();
     Failure::new(

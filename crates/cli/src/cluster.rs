@@ -110,7 +110,7 @@ fn failsafe(status: &FailsafeStatus) -> String {
     }
 }
 
-/// Lists the coordination service's servers with the state in which the answering node sees each of them.
+/// Lists the coordination service's servers with their states, as seen by the responding node.
 fn servers(coordination: &CoordinationStatus) -> String {
     let servers = coordination.servers.iter();
     servers.map(|server| format!("{} {}", server.address, server.state)).collect::<Vec<_>>().join(", ")

@@ -92,7 +92,7 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
     let (text, new) = read(file)?;
     let now = client.config(None).await?;
     let Applied { revision, changes, warnings, pending } = if has_workload(&now, &new) {
-        // What exists may differ from the text of the revision, and only the leader knows it.
+        // The actual schedules and quotas may differ from the revision's text, and only the leader has them.
         client.config_change(ConfigChange { text, dry_run: true, ..ConfigChange::default() }).await?
     } else {
         compare_texts(&now, &new)
@@ -124,7 +124,7 @@ async fn compare(client: &Client, output: Output, file: &Path) -> Result<Exit, F
     Ok(if changes.is_empty() { Exit::Ok } else { Exit::Failure })
 }
 
-/// Compares a configuration of virtual IPs with the text of the present one. Nodes of every release can tell that text.
+/// Compares virtual IP services with those of the current revision. Needs only its text, which nodes of every release provide.
 fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
     // The cluster's real timing is known only when the file is applied, so the defaults are used here.
     let usual = Coordination::default();
@@ -134,13 +134,13 @@ fn compare_texts(now: &ConfigText, new: &ClusterConfig) -> Applied {
         format!("a cluster with a session timeout of {timeout} would reject this file: {error}")
     });
     let warnings = refusals.chain(verdict.warnings.iter().cloned()).collect();
-    // If this release cannot read the present configuration, everything in the new one counts as added.
+    // If this release cannot parse the current configuration, everything in the new one counts as added.
     let before = parse(&now.text).unwrap_or_default();
     let changes = vips::diff(&before.services, &new.services).iter().map(ToString::to_string).collect();
     Applied { revision: now.revision, changes, warnings, pending: None }
 }
 
-/// Returns true if the present or the new configuration has jobs, schedules, quotas or notification targets.
+/// Returns true if the current or the new configuration has jobs, schedules, quotas or notification targets.
 fn has_workload(now: &ConfigText, new: &ClusterConfig) -> bool {
     !new.workload.is_empty() || parse(&now.text).is_ok_and(|now| !now.workload.is_empty())
 }
@@ -154,13 +154,13 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
             (Some(now.revision), Some(now))
         }
         (Some(Expect::Any), Ok(now)) => (None, Some(now)),
-        // The present configuration cannot be read, and `any` permits replacing it.
+        // The current configuration cannot be read, and `any` permits replacing it.
         (Some(Expect::Any), Err(CallError::Api(error))) if error.kind == ApiErrorKind::Conflict => {
             (None, None)
         }
         (Some(Expect::Any), Err(error)) => return Err(error.into()),
     };
-    // If the revision is not the expected one, the cluster refuses the file anyway.
+    // If the revision is not the expected one, the cluster rejects the file anyway.
     let looked_at = now.as_ref().filter(|now| expected.is_none_or(|expected| expected == now.revision));
     if let (false, Some(gone)) = (args.remove, looked_at.and_then(|now| gone(now, &new))) {
         let file = args.file.display();
@@ -207,7 +207,7 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     Ok(Exit::Ok)
 }
 
-/// Prints what does not hold yet.
+/// Prints the changes that have not taken effect yet.
 fn say_pending(output: Output, pending: Option<&str>) {
     if let (false, Some(pending)) = (output.is_json(), pending) {
         pending.lines().for_each(|line| output::say(&format!("taskd: {}", clean(line))));
@@ -223,14 +223,14 @@ fn warn(output: Output, warnings: &[String]) {
     }
 }
 
-/// Returns the timing of the nodes' leases in a cluster with this session timeout and ZooKeeper tick. A lease ends a safety
-/// margin before its session; the margin is the default one.
+/// Returns the lease timing for this session timeout and ZooKeeper tick. A lease expires one safety margin before its session;
+/// the default margin is assumed.
 fn timing(session_timeout: Duration, tick: Duration) -> LeaseTiming {
     let coordination = Coordination { session_timeout, tick, ..Coordination::default() };
     LeaseTiming::new(session_timeout, coordination.margin(), tick)
 }
 
-/// Names the sections that `new` would remove, as the beginning of a sentence. `None` if it removes none.
+/// Describes the sections that `new` would remove, as the start of a sentence. Returns `None` if it removes none.
 fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     fn missing<K: Ord + ToString, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<String> {
         old.keys().filter(|name| !new.contains_key(*name)).map(ToString::to_string).collect()
@@ -260,7 +260,7 @@ fn gone(now: &ConfigText, new: &ClusterConfig) -> Option<String> {
     })
 }
 
-/// Prints the present configuration, with sections for the schedules and quotas that were added by hand.
+/// Prints the current configuration, with additional sections for manually added schedules and quotas.
 pub(super) async fn export(client: &Client, output: Output) -> Result<Exit, Failure> {
     let now = client.config(None).await?;
     let known = parse(&now.text).map_err(|errors| {
@@ -270,7 +270,7 @@ pub(super) async fn export(client: &Client, output: Output) -> Result<Exit, Fail
     let mut sections = Vec::new();
     for view in client.schedules().await? {
         if !known.workload.schedules.contains_key(&view.name) {
-            // A list has no payloads.
+            // The list omits payloads.
             let ScheduleView { name, spec, paused, .. } = client.schedule(&view.name).await?;
             if std::str::from_utf8(&spec.task.payload).is_err() {
                 output::say(&format!("taskd: skipping schedule {name}: its payload is not valid UTF-8"));

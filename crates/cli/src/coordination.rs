@@ -1,4 +1,4 @@
-//! `taskd coordination setup`: makes this machine's ZooKeeper a member of an ensemble, and checks that a quorum stands.
+//! `taskd coordination setup`: configures this machine's ZooKeeper as an ensemble member, and checks for a quorum.
 
 mod files;
 mod machine;
@@ -22,16 +22,16 @@ use super::failure::Failure;
 use super::output::{Output, Tone, table};
 use crate::exit::Exit;
 
-/// Time for a member's answer to one question.
+/// The timeout for one query to a member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Time for a server that somebody has just started until it listens.
+/// The time that a newly started server may take to listen.
 const STARTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Pause between two looks at the members.
+/// The interval at which the members are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Account of a run: what was done, and what is left to do, each as a sentence without its full stop.
+/// The completed and remaining steps of a setup, each as a sentence without a final period.
 #[derive(Debug, Default)]
 struct Report {
     files: Vec<Value>,
@@ -53,7 +53,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
              several servers on one machine, use a separate --dir DIR for each server";
         return Err(Failure::new(Exit::Usage, message));
     }
-    // Nothing may change between reading and writing. ZooKeeper's directory may not exist yet.
+    // Exclude other setups between reading and writing. Lock `/etc`, because ZooKeeper's directory may not exist yet.
     let _lock = match args.dry_run {
         true => None,
         false => Some(files::lock(args.dir.as_deref().unwrap_or(Path::new("/etc")))?),
@@ -73,7 +73,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     };
     let me = &members.hosts()[usize::from(id) - 1];
     let own = Path::new(zookeeper::OWN);
-    // Everything that may refuse comes before the first change.
+    // Run every check that can fail before making the first change.
     let replaced = match args.dir {
         Some(_) => None,
         None if !service::is_debian() => {
@@ -103,7 +103,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     }
     report.done.extend(written(&planned));
     if trust(args) == Some(Trust::Certificates) {
-        // The file may be that of another machine.
+        // Report the ID, because the bundle may be intended for another machine.
         let id = planned.last().and_then(|file| node::id(&file.wanted));
         report.done.extend(id.map(|id| format!("the node ID is {id}, as named in the certificate")));
     }
@@ -125,7 +125,7 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
         wait(&members, args.ports, &line, starting, args.timeout, args.timeout).await;
     let is_silent = answers[own].srvr.is_err();
     if is_silent || question.is_some() {
-        // What the others are told to run was run here.
+        // Omit the hint to run the setup on this member, because it has just run.
         standing.omit_problems_of(me);
     }
     if is_silent && is_started {
@@ -140,13 +140,13 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     Ok(exit)
 }
 
-/// Returns the command that hints suggest for another member: one that sets it up in the same way as this machine.
+/// Returns the command that hints suggest for setting up another member with the same options.
 fn line(args: &SetupArgs, members: &Members) -> String {
     let mut line = members.setup_line(args.ports);
     if let Some(bytes) = args.log_budget {
         line += &format!(" --log-budget {bytes}");
     }
-    // Servers on one machine each have a directory, and cannot be identified by their address.
+    // Servers on one machine need separate directories, and cannot be identified by their address.
     if members.are_here() {
         return line + " --me HOST --dir DIR";
     }
@@ -168,7 +168,7 @@ fn connect_string(args: &SetupArgs, members: &Members, node_text: Option<&str>) 
     members.connect_string(node_text.and_then(node::secure_port).unwrap_or(args.ports.client))
 }
 
-/// Returns what this machine's node has to trust. `None` if it is not to be configured.
+/// Returns how the local node authenticates its peers, or `None` if the node is not to be configured.
 fn trust(args: &SetupArgs) -> Option<Trust> {
     match (args.node, args.insecure_node) {
         (true, _) => Some(Trust::Certificates),
@@ -193,7 +193,8 @@ fn members(args: &SetupArgs) -> Result<Members, Failure> {
     Members::parse(&hosts.join(",")).map_err(usage)
 }
 
-/// Has Debian's server run with its files, or says what is left to do for that. Returns what the user has to decide first.
+/// Starts or restarts Debian's server to apply the files, or adds the remaining step to `report`. Returns a message if the
+/// restart requires the user's decision.
 async fn apply(
     args: &SetupArgs,
     answers: &[Answer],
@@ -236,8 +237,8 @@ async fn apply(
     Ok(None)
 }
 
-/// Asks the members until all of them serve, nothing is left to wait for, or the time is over. Those at the indices `starting` may
-/// have been started just now, and get the time `starts_within` until they listen.
+/// Polls the members until all are serving, no change is expected, or the timeout expires. The members at the indices `starting`
+/// may have just been started, and may take up to `starts_within` to listen.
 async fn wait(
     members: &Members,
     ports: Ports,
@@ -265,13 +266,13 @@ async fn wait(
     }
 }
 
-/// True if an election or a joining member may soon change the picture.
+/// Returns true if an election is in progress or a member is joining, so that the state may change soon.
 fn is_moving(answers: &[Answer], standing: &Standing) -> bool {
     let waiting = answers.iter().filter(|answer| answer.srvr == Ok(Srvr::NoQuorum)).count();
     waiting > 0 && (standing.leader.is_some() || waiting + standing.serving > answers.len() / 2)
 }
 
-/// Says which files were written.
+/// Returns a line for each file that was written.
 fn written(planned: &[Planned]) -> Vec<String> {
     let changed = planned.iter().filter(|file| file.changes());
     let lines: Vec<_> = changed.map(|file| format!("wrote {}", file.path.display())).collect();
@@ -379,7 +380,7 @@ fn print(
     Ok(output.either(json, text)?)
 }
 
-/// Names the state of a member, and its version if it says it.
+/// Returns a member's state, and its version if it reports one.
 fn state(answer: &Answer) -> (String, Option<&str>) {
     match &answer.srvr {
         Ok(Srvr::Serves { mode, version, .. }) => (mode.to_string(), Some(version)),

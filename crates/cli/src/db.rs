@@ -33,7 +33,7 @@ pub(super) fn main(args: &DbArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Reads the task log, and lists the large payloads that are stored beside it, without reading their content.
+/// Reads the task log, and lists the separately stored large payloads without reading their content.
 pub(super) async fn read(link: &Link, layout: &Layout) -> Result<Found, Failure> {
     let log = reading::read(link, layout).await.map_err(|error| unread(&error))?;
     // After the log: payloads are written before the records that refer to them.

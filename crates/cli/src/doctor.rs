@@ -9,16 +9,16 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, clean};
 use crate::exit::Exit;
 
-/// Subject of an examination if no node answers.
+/// The scope that the summary names if no node responds.
 const MACHINE: &str = "this machine";
 
-/// Check whose result is the sentence of `taskd cluster status`.
+/// The name of the check whose result is the summary line of `taskd cluster status`.
 const CLUSTER: &str = "cluster";
 
 pub(super) fn main(args: &DoctorArgs) -> Result<Exit, Failure> {
     let output = Output::from(args.common.output);
     if args.machine {
-        // An installation does not fail because of the machine, nor because of a closed pipe.
+        // Installation scripts must not fail because of a finding or a closed pipe.
         if let Err(failure) = examine(args).and_then(|report| complaints(output, &report)) {
             failure.report();
         }
@@ -50,7 +50,7 @@ fn examine(args: &DoctorArgs) -> Result<Report, Failure> {
     })
 }
 
-/// Prints what is wrong, and nothing otherwise.
+/// Prints only the findings, or the whole report as JSON.
 fn complaints(output: Output, report: &Report) -> Result<(), Failure> {
     if output.is_json() {
         output::line(&output::pretty(&structured(report, MACHINE)))?;

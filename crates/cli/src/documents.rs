@@ -1,4 +1,4 @@
-//! `taskd completions` and `taskd man`: scripts and pages made from the grammar of the command line.
+//! `taskd completions` and `taskd man`: generate scripts and manual pages from the command-line definition.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::failure::Failure;
 use super::output;
 use crate::exit::{self, Exit};
 
-/// Section of the pages: user commands.
+/// The manual section for user commands.
 const SECTION: &str = "1";
 
 pub(super) fn completions(args: &CompletionsArgs) -> Result<Exit, Failure> {
@@ -33,7 +33,7 @@ pub(super) fn man(args: &ManArgs) -> Result<Exit, Failure> {
         Failure::new(Exit::Failure, format!("cannot write manual pages to {}: {error}", dir.display()))
     };
     std::fs::create_dir_all(dir).map_err(failed)?;
-    // `help` is no command of its own.
+    // `help` does not get a page.
     let mut program = Cli::command().disable_help_subcommand(true);
     program.build();
     let count = write_pages(&program, &[], dir).map_err(failed)?;
@@ -44,7 +44,7 @@ pub(super) fn man(args: &ManArgs) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Writes the page of a command and those of its subcommands. Returns their number. `above` has the names of the pages above.
+/// Writes the pages of a command and its subcommands, and returns their number. `above` lists the pages of the parent commands.
 fn write_pages(command: &Command, above: &[&str], dir: &Path) -> io::Result<usize> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     std::fs::write(dir.join(format!("{name}.{SECTION}")), page(command, above)?)?;
@@ -59,7 +59,7 @@ fn write_pages(command: &Command, above: &[&str], dir: &Path) -> io::Result<usiz
 fn page(command: &Command, above: &[&str]) -> io::Result<Vec<u8>> {
     let man = Man::new(command.clone())
         .section(SECTION)
-        // An empty one would be no argument at all, and those after it would move up.
+        // An empty date would be omitted, which would shift the following arguments of `.TH`.
         .date(" ")
         .source(concat!("taskd ", env!("CARGO_PKG_VERSION")))
         .manual("User Commands");
@@ -90,12 +90,12 @@ fn page(command: &Command, above: &[&str]) -> io::Result<Vec<u8>> {
     Ok(page)
 }
 
-/// Sets what stands below a command's flags: examples first, then notes. Indented lines are code, and the others flow.
+/// Renders the help text that follows a command's flags as examples and notes. Indented lines are code, and the others are prose.
 fn explanations(page: &mut Roff, help: &str) {
     let mut section = "";
     for block in help.split("\n\n").map(|block| block.trim_matches('\n')).filter(|block| !block.is_empty()) {
         let examples = block.strip_prefix("Examples:\n");
-        // Examples may have an empty line among them.
+        // A list of examples may contain blank lines.
         let wanted = match examples {
             Some(_) => "EXAMPLES",
             None if block.starts_with(' ') && !section.is_empty() => section,
@@ -120,7 +120,7 @@ fn explanations(page: &mut Roff, help: &str) {
     }
 }
 
-/// Sets the exit codes, which are the same for all commands.
+/// Renders the exit codes, which are the same for all commands.
 fn exit_codes(page: &mut Roff) {
     /// Width of the column with the codes in [`exit::HELP`].
     const CODES: usize = 5;

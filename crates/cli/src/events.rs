@@ -1,4 +1,4 @@
-//! `taskd events`: prints what happens in the cluster.
+//! `taskd events`: streams cluster events.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use super::failure::Failure;
 use super::output::{self, Output, Tone, clean, date, line, short};
 use crate::exit::Exit;
 
-/// Upper bound on the time that one call waits for news.
+/// The longest time that one request waits for events.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before the next call if the cluster does not answer.
+/// The delay before a retry if the cluster does not respond.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Number of printed changes that are remembered. A new leader begins with at most a hundred that it has read from the task log.
+/// The number of printed events that are retained for deduplication. A new leader starts with at most 100 from the task log.
 const PRINTED_MAX: usize = 1_000;
 
 pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> Result<Exit, Failure> {
     let mut printed = Printed::default();
     let (mut after, mut silent) = (None, false);
     loop {
-        // The last change that an earlier leader has told is followed by a reset, never by silence.
+        // A cursor from an earlier leader causes a reset, so a gap is always reported.
         let first = after.is_none();
         let mut news = match client.changes(after.clone(), PATIENCE).await {
             Ok(news) => news,
@@ -41,7 +41,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
             output::say("taskd: reconnected to the cluster");
         }
         if first {
-            // The answer may be only the first part of what the leader remembers.
+            // The response may contain only the first page of the leader's retained events.
             while let Ok(more) = client.changes(Some(news.next.clone()), Duration::ZERO).await
                 && !more.changes.is_empty()
                 && !more.reset
@@ -73,7 +73,7 @@ pub(super) async fn run(client: &Client, output: Output, args: &EventsArgs) -> R
     }
 }
 
-/// Ends of tasks that were printed. A new leader tells the last ones again.
+/// The recently printed events, used to skip the task completions that a new leader reports again.
 #[derive(Debug, Default)]
 struct Printed(VecDeque<(Option<proto::TaskId>, u64)>);
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Ways in which the process ends.
+/// The exit status of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Success.
@@ -11,30 +11,30 @@ pub enum Exit {
     Failure,
     /// The command line or the request is invalid.
     Usage,
-    /// `cluster status`: the cluster is not healthy. `doctor`: something is wrong. `coordination setup`: ZooKeeper runs on
-    /// without the changes; with `--check`, a member is missing. `archive status`: the archive has a problem.
+    /// `cluster status`: the cluster is not healthy. `doctor`: problems were found. `coordination setup`: ZooKeeper is still
+    /// running without the changes; with `--check`, a member is missing. `archive status`: the archive has a problem.
     Unhealthy,
-    /// The task or node does not exist, or the id's beginning is not unique.
+    /// The task or node does not exist, or the ID prefix is ambiguous.
     NotFound,
     /// No node can be reached, or there is no leader. Nothing was done.
     Unavailable,
-    /// The answer was lost: the request may have been executed.
+    /// The response was lost, so the request may have been executed.
     Unknown,
     /// `serve`, `keeper`: the daemon could not start, or a component failed.
     Died,
-    /// `serve`: the node hung, and the watchdog ended the process.
+    /// `serve`: the node hung, and the watchdog terminated the process.
     Wedged,
-    /// `serve`, `keeper`: the stop exceeded its deadline, and the rest was abandoned.
+    /// `serve`, `keeper`: shutdown exceeded its deadline, and the remaining steps were abandoned.
     StopLate,
     /// The node's access rules do not permit the command. Nothing was done.
     Forbidden,
-    /// `serve`: the configuration is invalid, or does not fit the cluster. Restarting does not help.
+    /// `serve`: the configuration is invalid or incompatible with the cluster. Restarting does not help.
     Config,
     /// `task submit --wait`: taskd itself failed, not the task. The code differs from those that tasks usually return.
     Own,
     /// Ctrl-C during a wait.
     Interrupted,
-    /// The program that reads the output, for example `head`, has closed the pipe.
+    /// The process that reads the output, for example `head`, has closed the pipe.
     BrokenPipe,
     /// `task submit --wait`: the exit code of the task.
     Task(u8),
@@ -70,7 +70,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Exit codes as `taskd --help` explains them.
+/// The description of the exit codes in `taskd --help`.
 pub(crate) const HELP: &str = "\
 Exit codes:
     0  success

@@ -29,7 +29,7 @@ impl Failure {
         }
     }
 
-    /// Replaces the exit code `taken` by `instead`, for a command that uses `taken` for a result that is no failure.
+    /// Replaces the exit code `taken` with `instead`, for a command that reserves `taken` for a regular result.
     pub(super) fn not_ending(self, taken: Exit, instead: Exit) -> Self {
         Self { exit: if self.exit == taken { instead } else { self.exit }, ..self }
     }
@@ -107,8 +107,7 @@ pub(super) fn reworded(message: &str) -> String {
     message.replace(TOO_MANY_READS, TOO_MANY_READS_SHOWN)
 }
 
-/// Converts an error of writing to stdout. Other I/O errors must not be converted in this way, because the message speaks of
-/// stdout.
+/// Converts an error from writing to stdout. Do not use this for other I/O errors, because the message mentions stdout.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {

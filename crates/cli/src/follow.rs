@@ -23,15 +23,15 @@ use crate::exit::Exit;
 
 /// Upper bound on the output that one request returns, in bytes.
 const CHUNK_BYTES: u32 = 256 * 1024;
-/// Longest pause between two requests, used while the task is silent.
+/// The longest pause between two requests, used while the task produces no output.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Pauses between two requests. They are shortest while the task writes.
+/// The pauses between requests, which are shortest while the task produces output.
 const POLLING: Backoff = Backoff::new(Duration::from_millis(50), PAUSE_MAX);
-/// Time that a task may wait for its start before the command shows the reason. The reason is checked again at this interval.
+/// How long a task may wait to start before the command shows the reason. The reason is checked again at this interval.
 const QUIET_FOR: Duration = Duration::from_secs(3);
-/// Longest wait for the rest of a task's output after the task has ended.
+/// The longest wait for the remaining output of a finished attempt.
 const TAIL_WITHIN: Duration = Duration::from_secs(5);
-/// Interval at which a command that is blocked by its reader tells the cluster to retain the task and its output.
+/// The interval at which a command that is blocked on stdout renews its hold on the task and its output.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// The number of bytes at the end of a task's output that [`tail`] returns.
 const TAIL_BYTES: usize = 8 * 1024;
@@ -141,8 +141,8 @@ pub(super) async fn print_stored(
     }
 }
 
-/// Warns about incomplete output if the attempt had already ended in `before`, a view that precedes the read. The archive has only
-/// what a lost node has uploaded. `number` selects the attempt, by default the latest.
+/// Warns about incomplete output if the attempt had already finished in `before`, a view that precedes the read. The archive has
+/// only the part that a lost node uploaded. `number` selects the attempt, by default the latest.
 pub(super) fn warn_if_truncated(before: &TaskView, number: Option<u32>, is_complete: bool, prefix: &Prefix) {
     let number = number.unwrap_or(before.attempt_count);
     let attempt = before.attempts.iter().find(|attempt| attempt.number == number);
@@ -209,9 +209,9 @@ struct Printed {
     complete: bool,
 }
 
-/// Prints a task's output until the task has ended and everything is printed. Keeps waiting if no node answers, because the
-/// cluster may be electing a leader. If the task was purged before any output was printed, returns only its final state.
-/// Returns a run immediately, because only its steps have output.
+/// Prints a task's output until the task has finished and everything is printed. Retries if no node responds, because the cluster
+/// may be electing a leader. If the task was purged before any output was printed, returns only its final state. Returns a run
+/// immediately, because only its steps have output.
 pub(super) async fn follow(
     client: &Client,
     task: TaskId,
@@ -302,7 +302,7 @@ pub(super) async fn follow(
                 note_unread_rest(&view, printed.attempt, prefix);
                 printed.complete = true;
             } else if view.state.is_final() {
-                // For an ended task, the next answer comes at once.
+                // A watch on a finished task returns immediately.
                 tokio::time::sleep(pause).await;
             }
         }
@@ -321,12 +321,12 @@ pub(super) async fn follow(
     }
 }
 
-/// Tells the user why a task does not run yet. Repeats this only when the reason changes.
+/// Reports why a task is not running yet, and reports again only when the reason changes.
 #[derive(Default)]
 pub(super) struct Waits {
     since: Option<Instant>,
     asked: Option<Instant>,
-    /// The reason that was shown last, without its numbers, because these change all the time.
+    /// The last reported reason, without its numbers, which change constantly.
     said: String,
 }
 
@@ -345,7 +345,7 @@ impl Waits {
             return;
         }
         self.asked = Some(Instant::now());
-        // The reason is optional: without an answer, the command goes on waiting.
+        // The reason is optional, so a failed query does not interrupt the wait.
         let Ok(why) = client.why(&view.id.to_string()).await else { return };
         let said: String = why.reason.chars().filter(|c| !c.is_ascii_digit() && *c != '.').collect();
         if said != self.said {
@@ -408,7 +408,7 @@ async fn print_more(
     Ok(wrote)
 }
 
-/// Tells the user how much output is missing between the offset `asked` and the beginning of `chunk`.
+/// Reports how much output is missing between the requested offset `asked` and the start of `chunk`.
 fn note_gap(asked: u64, chunk: &OutputChunk, prefix: &Prefix) {
     if chunk.offset <= asked {
         return;

@@ -1,4 +1,4 @@
-//! Every option gives the same task in all five formats, through their real parsers.
+//! Checks that every option produces the same task in all five formats, through their real parsers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ use crate::{batch, submit};
 
 const ID: TaskId = TaskId::from_u128(0xabcd << 112);
 
-/// JSON whose numbers and order of keys a tree of values would change.
+/// JSON whose numbers and key order would change in a round trip through `serde_json::Value`.
 const PAYLOAD: &str = r#"{"z":12345678901234567890123,"b":1.10,"a":1e400}"#;
 
 /// An option with the argument of its flag, its value in JSON, the same task from the builder, and its released spellings: fields
@@ -163,7 +163,7 @@ async fn every_option_gives_the_same_task_in_every_format() {
         }
         let current = format!("\"{name}\": {value}");
         for field in [&*current].iter().chain(released) {
-            // The decimal form is valid only beside the released name of the command.
+            // The decimal form is valid only together with `argv`, the released name of `command`.
             let json = format!("{{{field}{other_field}}}")
                 .replace(r#""umask": 23, "command""#, r#""umask": 23, "argv""#);
             let key = field.split('"').nth(1).unwrap();
@@ -228,7 +228,7 @@ fn flags(command: &[&str], words: &[&str]) -> TaskSpec {
         other => panic!("{other:?}"),
     };
     let (mut spec, after) = work.unwrap();
-    // The command asks the cluster for the whole id.
+    // The real command resolves the full ID through the cluster.
     for (id, on) in after {
         spec.rules.get_or_insert_default().after.push(Dependency { task: id.parse().unwrap(), on });
     }

@@ -5,8 +5,8 @@ use clap::{CommandFactory, Error, Parser};
 
 use super::args::Cli;
 
-/// Commands of other tools that users type by mistake: the group of taskd's commands where the word is typed (empty if it is the
-/// first word), the word, and the equivalent command of taskd.
+/// Commands of other tools that users type by mistake. Each row has the taskd command group (empty at the top level), the
+/// mistaken subcommand, and the equivalent taskd command.
 const ELSEWHERE: [(&str, &str, &str); 40] = [
     ("", "run", "task submit"),
     ("", "exec", "task submit"),
@@ -50,8 +50,8 @@ const ELSEWHERE: [(&str, &str, &str); 40] = [
     ("schedule", "run", "schedule trigger"),
 ];
 
-/// Returns advice on the command line that the user probably meant, after clap has refused the typed one. `None` if nothing is
-/// likely. `typed` are the arguments after the program's name.
+/// Suggests the command line that the user probably meant, after clap has rejected it. Returns `None` if there is no likely
+/// candidate. `typed` contains the arguments after the binary's name.
 pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),
@@ -67,7 +67,7 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
             let (first, others) = commands.split_first()?;
             let before: Vec<_> = typed[..at].iter().filter(|arg| *arg != group).cloned().collect();
             let mut line = command(&before, Some(first), &typed[at + 1..]);
-            // The rest may lack its `--`.
+            // The remaining arguments may also lack `--`.
             let whole = before
                 .iter()
                 .cloned()
@@ -106,13 +106,13 @@ pub(super) fn instead(error: &Error, typed: &[String]) -> Option<String> {
     }
 }
 
-/// Returns the first line of clap's error message, which says what is wrong with the command line.
+/// Returns the first line of clap's error message, which states the problem.
 pub(super) fn what(error: &Error) -> String {
     error.render().to_string().lines().next().unwrap_or_default().to_owned()
 }
 
-/// Adds a missing `--` before the command that a task shall run, and returns the whole command line. `None` if the refused word
-/// does not begin such a command.
+/// Inserts a missing `--` before a task's command, and returns the whole command line. Returns `None` if the rejected argument
+/// does not start such a command.
 fn behind_dashes(error: &Error, typed: &[String]) -> Option<String> {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return None };
     let takes_command = typed.starts_with(&["task".to_owned(), "submit".to_owned()])
@@ -123,13 +123,13 @@ fn behind_dashes(error: &Error, typed: &[String]) -> Option<String> {
     is_command.then(|| command(&typed[..at], Some("--"), &typed[at..]))
 }
 
-/// True if `word` is a cron expression or a part of one.
+/// Returns true if `word` is a cron expression or part of one.
 fn looks_like_time(word: &str) -> bool {
     word.chars().all(|c| c.is_ascii_digit() || "*/,- ".contains(c))
 }
 
-/// Finds commands of taskd for the unknown word `word`: the equivalent of another tool's command, or otherwise commands with this
-/// name in any group. If the user has typed a `group` too, only equivalents are considered.
+/// Finds taskd commands for the unknown subcommand `word`: the equivalent of another tool's command, or else commands with this
+/// name in any group. If `group` is not empty, only equivalents are considered.
 fn commands(group: &str, word: &str) -> Vec<String> {
     if let Some((.., here)) = ELSEWHERE.iter().find(|(within, there, _)| (*within, *there) == (group, word)) {
         return vec![(*here).to_owned()];
@@ -142,7 +142,7 @@ fn commands(group: &str, word: &str) -> Vec<String> {
     groups.map(|group| format!("{} {word}", group.get_name())).collect()
 }
 
-/// Builds a taskd command line with these arguments, quoted as a shell needs them.
+/// Builds a taskd command line from these arguments, with shell quoting.
 pub(super) fn command(before: &[String], between: Option<&str>, behind: &[String]) -> String {
     let quoted = |arg: &String| {
         let plain = !arg.is_empty() && arg.chars().all(|c| c.is_alphanumeric() || "-_=./:,@+%".contains(c));

@@ -20,7 +20,7 @@ use crate::exit::Exit;
 
 const NODE_FILE: &str = "/etc/taskd/taskd.toml";
 
-/// The maximum size of all crontabs together, in bytes. Little of it could fit in one cluster configuration.
+/// The maximum total size of the input files, in bytes. A cluster configuration could hold only a fraction of that.
 const TOTAL_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
 
 #[derive(Debug, Subcommand)]

@@ -21,7 +21,7 @@ use super::run::logs::Selection;
 use super::{archive, list, run, submit};
 use crate::exit::Exit;
 
-/// Time for which a new run is submitted again while no leader responds. The same as the default of `task submit`.
+/// How long the submission of a run is retried while no leader responds. Equal to the default of `task submit`.
 const SUBMIT_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) async fn main(client: &Client, output: Output, command: &JobCommand) -> Result<Exit, Failure> {

@@ -1,4 +1,4 @@
-//! `taskd keeper`: runs the coordination service on its own.
+//! `taskd keeper`: runs the coordination service as a standalone process.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::signals::Signals;
 use crate::exit::Exit;
 
-/// Upper bound on the duration of a stop. The process ends after this time even if the stop is not complete.
+/// The shutdown timeout, after which the process exits even if the shutdown is incomplete.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 /// Longest time between two signals that count as one request.
@@ -25,7 +25,7 @@ pub(super) fn main(args: &KeeperArgs) -> Result<Exit, Failure> {
         .enable_all()
         .build()
         .map_err(|error| died(&format!("cannot start the async runtime: {error}")))?;
-    // Registered first: until then, SIGTERM ends the process without a message.
+    // Install the handlers first: until then, SIGTERM terminates the process without a message.
     let signals = runtime.block_on(async { Signals::listen() });
     let signals = signals.map_err(|error| died(&format!("cannot install signal handlers: {error}")))?;
     let format = match args.log_format {
@@ -60,7 +60,7 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
         // No write was acknowledged yet.
         _ = signals.next() => return Ok(Exit::Ok),
     };
-    // The server itself logs its address, that it is not highly available, and whom it serves if it is private.
+    // The server itself logs its address, its lack of high availability, and the permitted users if it is private.
     if !args.private {
         tracing::warn!(
             "any local user can read and modify all tasks; use --private to restrict access to root \
@@ -92,8 +92,8 @@ async fn run(args: &KeeperArgs, mut signals: Signals) -> Result<Exit, Failure> {
     }
 }
 
-/// Waits until a signal asks for the stop again, and returns the signal's name. A signal right after the first one does not
-/// count, because `timeout` and terminals send each signal twice: to the process and to its group.
+/// Waits for a second stop signal and returns its name. Ignores a signal that immediately follows the first one, because
+/// `timeout` and terminals send each signal twice: to the process and to its group.
 async fn again(signals: &mut Signals) -> &'static str {
     let told = Instant::now();
     loop {
@@ -104,8 +104,8 @@ async fn again(signals: &mut Signals) -> &'static str {
     }
 }
 
-/// Fails if `data_dir` belongs to a node with an embedded keeper. That keeper's data are in a subdirectory, so a keeper that used
-/// `data_dir` itself would begin with an empty state.
+/// Fails if `data_dir` belongs to a node with an embedded keeper. That keeper's data is in a subdirectory, so a keeper that used
+/// `data_dir` itself would start with an empty state.
 fn refuse_node_directory(data_dir: &Path) -> Result<(), Failure> {
     let inside = data_dir.join("keeper");
     if !inside.is_dir() {
@@ -118,7 +118,7 @@ fn refuse_node_directory(data_dir: &Path) -> Result<(), Failure> {
     )))
 }
 
-/// Describes why the keeper could not start, with a remedy.
+/// Converts a startup error to a message with a hint.
 fn unstarted(error: StartError) -> Failure {
     match &error {
         StartError::Options(_) => Failure::new(Exit::Usage, text::with_causes(&error)),
@@ -131,7 +131,7 @@ fn unstarted(error: StartError) -> Failure {
     }
 }
 
-/// Describes why the keeper has failed while it was running.
+/// Converts the failure of a running keeper to a message.
 fn ended(failure: &Died) -> Failure {
     Failure::new(Exit::Died, format!("the keeper failed: {}", text::with_causes(failure)))
 }

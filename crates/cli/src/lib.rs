@@ -235,7 +235,7 @@ fn on_client(
 fn on_runtime<T>(action: impl AsyncFnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     let runtime = store::runtime()?;
     let done = runtime.block_on(action());
-    // A name lookup or a read that still waits must not delay the exit.
+    // A pending name lookup or read must not delay the exit.
     runtime.shutdown_background();
     done
 }

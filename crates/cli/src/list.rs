@@ -19,7 +19,7 @@ const HEADER: [&str; 6] = ["ID", "STATE", "NODE", "AGE", "TASK", "DURATION"];
 const TIME_COLUMN: usize = 3;
 /// Position of the column that is shortened to fit.
 const TITLE_COLUMN: usize = 4;
-/// Number of tasks that one request asks for.
+/// The maximum number of tasks per request.
 const PAGE: u32 = 1_000;
 
 pub(super) async fn run(client: &Client, output: Output, args: &ListArgs) -> Result<Exit, Failure> {

@@ -57,8 +57,8 @@ fn row(node: &NodeView) -> (Tone, Vec<String>) {
     (tone, cells)
 }
 
-/// Returns a node's state in one word. A node that takes no tasks because of a fault of its own is "unhealthy". The protocol has no
-/// such state, because older releases would not know it.
+/// Returns a node's state for display. A node that accepts no tasks because of a local fault is "unhealthy". The protocol has no
+/// such state, because older releases could not decode it.
 fn state(node: &NodeView) -> &'static str {
     match (node.state, &node.fault) {
         (NodeState::Stopping, Some(_)) => "unhealthy",
@@ -71,7 +71,7 @@ fn labels(node: &NodeView) -> String {
     labels.join(",")
 }
 
-/// Describes the drain of a node: who ordered it, and how much time is left.
+/// Describes the drain of a node: who requested it, and how much time is left.
 fn drained(drain: &Drain) -> String {
     let mut text = words(&drain.said);
     if let Some(deadline_ms) = drain.deadline_ms {
@@ -269,7 +269,7 @@ fn quota_table(quotas: &[QuotaView]) -> String {
     table(&["KIND", "RUNNING", "PER NODE", "QUEUED", "PAYLOAD SIZE"], &rows)
 }
 
-/// Warns about a kind that may be misspelled, and asks `question` on a terminal.
+/// Warns about a kind that may be misspelled, and prompts with `question` on a terminal.
 pub(super) async fn confirm_kind(client: &Client, kind: &str, question: &str) -> Result<(), Failure> {
     let now = client.operations().await?;
     let mut known: BTreeSet<_> = now.nodes.into_iter().flat_map(|node| node.kinds).collect();

@@ -1,4 +1,4 @@
-//! Detects and checks a node's own files where the cluster's configuration is expected.
+//! Detects and validates node configuration and access rules files that are passed to `taskd config`.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::output::{self, Output};
 use crate::exit::Exit;
 
-/// True if `text` is the configuration file of a node, and not the cluster's configuration of virtual IPs.
+/// Returns true if `text` is a node configuration rather than a cluster configuration.
 pub(super) fn is_node_file(text: &str) -> bool {
     let Some(found) = table(text) else { return false };
     let id = "n1".parse().ok();
@@ -17,7 +17,7 @@ pub(super) fn is_node_file(text: &str) -> bool {
     !found.contains_key("service") && found.keys().any(|section| known.contains_key(section))
 }
 
-/// True if `text` is a file of access rules.
+/// Returns true if `text` is an access rules file.
 pub(super) fn is_access_file(text: &str) -> bool {
     table(text).is_some_and(|found| found.contains_key("operator"))
 }
@@ -27,7 +27,7 @@ fn table(text: &str) -> Option<toml::Table> {
     text.parse().ok()
 }
 
-/// Checks a file of access rules.
+/// Validates an access rules file.
 pub(super) fn check_access(output: Output, path: &Path) -> Result<Exit, Failure> {
     let file = path.display();
     Rules::load(path).map_err(|error| Failure::new(Exit::Usage, text::with_causes(&error)))?;

@@ -1,4 +1,4 @@
-//! Output: tables for people, JSON for scripts, colours only on a terminal.
+//! Output formatting: tables for users, JSON for scripts, and colors only on a terminal.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -18,7 +18,7 @@ const YELLOW: &str = "\x1b[33m";
 const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
 
-/// Meaning of a line on a terminal, which decides its colour.
+/// The semantic style of a line, which determines its color on a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tone {
     Plain,
@@ -92,7 +92,7 @@ impl Output {
     }
 }
 
-/// Prints one or more lines to stdout. Colours are removed unless it is a terminal and `NO_COLOR` is not set.
+/// Prints one or more lines to stdout. Colors are removed unless stdout is a terminal and `NO_COLOR` is not set.
 ///
 /// # Errors
 /// stdout cannot be written.
@@ -112,20 +112,20 @@ pub(super) fn raw(bytes: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
-/// Prints a hint or an error to stderr. Errors of writing are ignored.
+/// Prints a hint or an error to stderr. Write errors are ignored.
 pub(super) fn say(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{text}");
 }
 
-/// True if stderr is a terminal, so that a person sees progress and hints.
+/// Returns true if stderr is a terminal, in which case progress and hints are worth printing.
 pub(super) fn progress_is_seen() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Warns about something unusual. On a terminal, asks whether to continue; otherwise continues.
+/// Prints a warning and, on a terminal, prompts for confirmation. Returns true without a terminal.
 ///
 /// # Errors
-/// The answer cannot be read.
+/// stdin cannot be read.
 pub(super) fn confirm(odd: &str, question: &str) -> io::Result<bool> {
     say(&format!("taskd: {odd}"));
     if !(io::stdin().is_terminal() && progress_is_seen()) {
@@ -134,10 +134,10 @@ pub(super) fn confirm(odd: &str, question: &str) -> io::Result<bool> {
     ask(question)
 }
 
-/// Asks a question on the terminal. Returns true if the answer is yes.
+/// Prompts with a yes/no question, and returns true if the user confirms.
 ///
 /// # Errors
-/// The answer cannot be read.
+/// stdin cannot be read.
 pub(super) fn ask(question: &str) -> io::Result<bool> {
     let _ = write!(anstream::stderr().lock(), "{question} [y/N] ");
     let mut answer = String::new();
@@ -145,7 +145,7 @@ pub(super) fn ask(question: &str) -> io::Result<bool> {
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
-/// Formats a table with a header. Each row has a tone, which decides its colour.
+/// Formats a table with a header. Each row has a tone, which determines its color.
 pub(super) fn table(header: &[&str], rows: &[(Tone, Vec<String>)]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -161,7 +161,7 @@ pub(super) fn table(header: &[&str], rows: &[(Tone, Vec<String>)]) -> String {
     lines.join("\n")
 }
 
-/// Makes text from elsewhere safe to print: one line, without control characters.
+/// Sanitizes untrusted text for printing: one line, without control characters.
 pub(super) fn clean(text: &str) -> String {
     strip_str(text).to_string().chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -178,11 +178,11 @@ pub(super) fn pretty(value: &Value) -> String {
     serde_json::to_string_pretty(value).unwrap_or_default()
 }
 
-/// Number of digits of a task's id that identify it in texts, and that every command accepts. Among a million tasks, two share them
-/// with a probability of about 1 in 600.
+/// The number of digits in an abbreviated task ID, which every command accepts. Among a million tasks, the probability of a
+/// collision is about 1 in 600.
 pub(super) const SHORT_DIGITS: usize = 12;
 
-/// Returns the first [`SHORT_DIGITS`] of a task's id.
+/// Returns the first [`SHORT_DIGITS`] digits of a task ID.
 pub(super) fn short(id: proto::TaskId) -> String {
     id.to_string().chars().take(SHORT_DIGITS).collect()
 }
@@ -202,7 +202,7 @@ pub(super) fn title(task: &TaskView) -> String {
     }
 }
 
-/// Cuts `text` to at most `chars_max` characters.
+/// Truncates `text` to at most `chars_max` characters.
 pub(super) fn shorten(text: &str, chars_max: usize) -> String {
     if text.chars().count() <= chars_max {
         return text.to_owned();

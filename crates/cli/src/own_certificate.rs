@@ -1,4 +1,4 @@
-//! The certificate with which a command line proves itself to nodes on other machines.
+//! Loads the client certificate with which commands authenticate to nodes on other machines.
 
 use std::env::var_os;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use tls::{Files, NODE_NAME, Tls};
 use super::failure::Failure;
 use crate::exit::Exit;
 
-/// Names the file with the certificate. The others stand for parts of it that have files of their own, and for the name that the
-/// certificates of all nodes have in common.
+/// The environment variable with the bundle's path. The following ones specify separate key and CA files, and the name that all
+/// node certificates share.
 const CERT: &str = "TASKD_CERT";
 const KEY: &str = "TASKD_KEY";
 const CA: &str = "TASKD_CA";
 const NAME: &str = "TASKD_TLS_NAME";
 
-/// Path of a user's own certificate, below the home directory.
+/// The default path of a user's bundle, relative to the home directory.
 pub(crate) const OWN: &str = ".config/taskd/client.pem";
 
 /// Returns a client that encrypts its connections to other machines, if the user has a certificate.
@@ -39,7 +39,8 @@ pub(crate) fn client(addresses: Addresses) -> Result<Client, Failure> {
     Ok(Client::over(std::sync::Arc::new(network), addresses))
 }
 
-/// Returns the files that the environment names, or else the user's own one. `None` if there is none, or if `TASKD_CERT` is empty.
+/// Returns the files that the environment specifies, or else the user's default bundle. Returns `None` if there is none, or if
+/// `TASKD_CERT` is empty.
 fn files(variable: impl Fn(&str) -> Option<std::ffi::OsString>, home: Option<&Path>) -> Option<Files> {
     let path = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let cert = match variable(CERT) {

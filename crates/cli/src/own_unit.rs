@@ -1,19 +1,19 @@
-//! The command that starts this machine's own node, for clients that find it stopped.
+//! Suggests the command that starts the local node when a client cannot reach it.
 
 use std::path::Path;
 
 use client::net::{ConnectError, DEFAULT_SOCKET};
 use proto::DEFAULT_PORT;
 
-/// Names of the daemon's unit: that of the package, and that of an installation by hand.
+/// The daemon's systemd unit names, for the package and for a manual installation.
 const UNITS: [&str; 2] = ["taskd-node", "taskd"];
 
 /// Directories of systemd's units.
 const UNIT_DIRS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
-/// Returns advice to start this machine's node, as a line of its own. Empty unless `failures` are about its default address and
-/// systemd has a unit for it that is not active.
+/// Returns a hint line that shows how to start the local node. The result is empty unless all `failures` concern its default
+/// addresses and it has an inactive systemd unit.
 pub(super) fn start_advice(failures: &[ConnectError]) -> String {
     let own = failures
         .iter()
@@ -24,7 +24,7 @@ pub(super) fn start_advice(failures: &[ConnectError]) -> String {
     }
 }
 
-/// True for the addresses that a client uses if none is given.
+/// Returns true for a client's default addresses.
 fn is_own(address: &str) -> bool {
     address == format!("127.0.0.1:{DEFAULT_PORT}") || address.strip_prefix("unix:") == Some(DEFAULT_SOCKET)
 }
@@ -37,8 +37,8 @@ fn stopped(root: &Path) -> Option<&'static str> {
     let installed =
         |unit: &&str| UNIT_DIRS.iter().any(|dir| root.join(dir).join(format!("{unit}.service")).is_file());
     let unit = UNITS.into_iter().find(installed)?;
-    // Systemd keeps this link, which leads nowhere, while a unit is active. The unit's control group stays longer, because
-    // tasks outlive the daemon.
+    // This dangling link exists while a unit is active. The unit's control group is no indicator, because tasks outlive the
+    // daemon.
     let invocation = root.join(format!("run/systemd/units/invocation:{unit}.service"));
     invocation.symlink_metadata().is_err().then_some(unit)
 }

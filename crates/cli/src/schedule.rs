@@ -53,8 +53,8 @@ fn is_reboot(spec: &ScheduleSpec) -> bool {
     spec.cron.trim().eq_ignore_ascii_case("@reboot")
 }
 
-/// Prints every setting that differs between a schedule and its replacement. The user should see them, because a flag that was
-/// left out returns its setting to the default.
+/// Prints every setting that differs between a schedule and its replacement, because an omitted flag resets its setting to the
+/// default.
 fn say_changes(before: &ScheduleSpec, after: &ScheduleSpec) {
     let (before, after) = (settings(before), settings(after));
     let value = |rows: &[(&'static str, String)], name: &str| {

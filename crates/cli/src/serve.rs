@@ -1,4 +1,4 @@
-//! `taskd serve`: runs a node, and does what the library leaves to the program: log, signals, exit.
+//! `taskd serve`: runs a node, and handles what the library leaves to the binary: logging, signals and the exit code.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::service_manager::ServiceManager;
 use super::signals::{Hangup, Signals};
 use crate::exit::Exit;
 
-/// Number of runtime threads. Few, because most of the work is waiting.
+/// The number of runtime threads. It is small because the work is mostly I/O-bound.
 const WORKERS: usize = 2;
 
 /// Number of tasks that a busy thread runs before it checks sockets and timers, which carry the leases and heartbeats.
@@ -36,7 +36,7 @@ pub(super) fn main(args: &ServeArgs) -> Result<Exit, Failure> {
         .enable_all()
         .build()
         .map_err(|error| died(error.into()))?;
-    // Registered first: until then, SIGTERM ends the process without a message.
+    // Install the handlers first: until then, SIGTERM terminates the process without a message.
     let signals = runtime
         .block_on(async { Ok((Signals::listen()?, Hangup::listen()?)) })
         .map_err(|error: std::io::Error| died(error.into()))?;
@@ -64,7 +64,7 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
     let read = || config::load_for(args.config.as_deref(), &flags, args.exec_user_default.as_deref());
     let config = read().map_err(|error| unusable(error.to_string()))?;
     let open = access(args, &config);
-    // A reload decides as the start did.
+    // A reload applies the same overrides as startup.
     let load = || {
         read().map(|mut config| {
             if args.open {
@@ -88,8 +88,8 @@ fn configured(args: &ServeArgs, runtime: &Runtime, signals: (Signals, Hangup)) -
     done
 }
 
-/// Decides whether everybody may use a node that has no file of access rules, if the configuration does not say it. A new node that
-/// has only flags is private. Installations that exist stay as they are.
+/// Returns the override for `access.open`, which decides whether every client may use a node without access rules. A new node
+/// that is configured only by flags is private. Existing installations are not affected.
 fn access(args: &ServeArgs, config: &Config) -> Option<bool> {
     if args.open {
         return Some(true);
@@ -102,8 +102,8 @@ fn access(args: &ServeArgs, config: &Config) -> Option<bool> {
     (only_flags && is_new).then_some(false)
 }
 
-/// Returns the settings for HTTP. A node that has only flags and runs commands has the default port, if that is free: it is there to
-/// be tried, mostly alone on its machine.
+/// Returns the HTTP settings. A node that is configured only by flags and runs commands uses the default port if it is free,
+/// because such a node is usually a trial and the only one on its machine.
 fn http(args: &ServeArgs, configured: Http) -> Http {
     match &args.http {
         Some(off) if off.eq_ignore_ascii_case("off") => Http { listen: None, ..configured },
@@ -140,8 +140,8 @@ async fn run(
         let exit = if matches!(error, StartError::Config(_)) { Exit::Config } else { Exit::Died };
         died(error.into()).ending(exit)
     })?;
-    // It listens, and answers. Whoever waits for more asks for the cluster's status: an outage of the coordination service must not
-    // make the manager end the node.
+    // The node is ready once it accepts requests. Readiness must not depend on the cluster's status, or the service manager would
+    // terminate the node during a coordination outage.
     manager.ready();
     let (stop, reloader) = (node.stop_requester(), node.reloader());
     let mut summaries = node.summaries();
@@ -160,7 +160,7 @@ async fn run(
             name = signals.next() => {
                 tracing::info!(signal = name, "stopping");
                 manager.stopping(stop_within);
-                // Ctrl-C, or a second request, means: do not wait, and leave nothing running.
+                // On Ctrl-C or a second signal, terminate the running tasks immediately.
                 if name == "SIGINT" || std::mem::replace(&mut asked, true) {
                     stop.request_as(OnStop::Kill);
                 } else {
@@ -175,7 +175,7 @@ async fn run(
     Ok(exit_of(&report, log, &manager))
 }
 
-/// Longest time that a stop by signal takes, with a reserve for the end of the process.
+/// Returns the maximum duration of a shutdown by signal, with a margin for the process to exit.
 fn stop_within(config: &Config) -> Duration {
     let drains = config.tasks.on_stop == OnStop::Drain;
     let drain = if drains { config.tasks.drain_deadline } else { Duration::ZERO };
@@ -207,7 +207,7 @@ fn reload(reloader: &Reloader, loaded: Result<Config, ConfigError>) -> Option<Ac
 
 fn exit_of(report: &StopReport, log: &telemetry::Queue, manager: &ServiceManager) -> Exit {
     let failed = |exit, how: String| {
-        // Through the log's queue: stderr may be a pipe that nobody reads, and the watchdog has ended.
+        // Write through the log queue, because stderr may be a blocked pipe and the watchdog has stopped.
         log.line(&format!("taskd: {how}"));
         (exit, how)
     };
@@ -223,7 +223,7 @@ fn exit_of(report: &StopReport, log: &telemetry::Queue, manager: &ServiceManager
     exit
 }
 
-/// Ends the process when its node hangs, after the last log lines are written. Passes its signs of life on to the service manager.
+/// Flushes the log and terminates the process when the node hangs. Also forwards the node's heartbeats to the service manager.
 #[derive(Debug)]
 struct EndProcess {
     log: telemetry::Queue,

@@ -1,7 +1,7 @@
-//! What a node tells the service manager that has started its process: sd_notify(3).
+//! Sends the node's status to the service manager that started the process; see sd_notify(3).
 //!
-//! A thread of its own sends, because a send blocks while the manager does not read, and neither the node nor its watchdog may
-//! wait for that. Without a manager that wants to hear anything there is no thread, and nothing is sent.
+//! A dedicated thread sends the messages, because a send blocks while the manager is not reading, and neither the node nor its
+//! watchdog may block. If `NOTIFY_SOCKET` is not set, there is no thread and nothing is sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,30 +10,30 @@ use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
 
-/// Number of messages that may wait. There are a few a minute; what does not fit is dropped.
+/// The capacity of the message queue. There are a few messages per minute, and overflow is dropped.
 const MESSAGES_MAX: usize = 16;
 
-/// Longest status line, in bytes. A manager reads 4 KiB of each message, and people one line.
+/// The maximum length of a status line, in bytes. The manager reads 4 KiB of each message, but displays one line.
 const STATUS_BYTES_MAX: usize = 500;
 
-/// Longest wait for the last message of the process.
+/// The longest wait for the final message to be sent.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// Signs of life per period of the manager's watchdog, so that a busy machine may delay some.
+/// The number of pings per period of the manager's watchdog, which tolerates delays on a busy machine.
 const PINGS: u32 = 4;
 
-/// Lines that are sent together, and whom to tell once they are.
+/// Lines that are sent together, and an optional channel that is signaled afterward.
 #[derive(Debug)]
 struct Message {
     lines: Vec<String>,
     sent: Option<SyncSender<()>>,
 }
 
-/// The manager of this process. Cheap to clone.
+/// A handle to this process's service manager. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServiceManager {
     messages: Option<SyncSender<Message>>,
-    /// Set by each sign of life of the node, and cleared by the thread.
+    /// Set by each heartbeat of the node, and cleared by the sending thread.
     alive: Arc<AtomicBool>,
 }
 
@@ -50,19 +50,19 @@ impl ServiceManager {
         let (messages, queued) = mpsc::sync_channel(MESSAGES_MAX);
         let alive = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&alive);
-        // Ends with the last clone of the sender, or with the process.
+        // The thread exits when the last sender is dropped.
         std::thread::Builder::new()
             .name("taskd-notify".to_owned())
             .spawn(move || talk(&queued, ping_every.map(|period| period / PINGS), &seen))?;
         Ok(Self { messages: Some(messages), alive })
     }
 
-    /// Returns whether a manager listens.
+    /// Returns whether a service manager expects notifications.
     pub(super) fn listens(&self) -> bool {
         self.messages.is_some()
     }
 
-    /// Tells that the node listens. What depends on its unit may start.
+    /// Reports that the node is listening, so that dependent units can start.
     pub(super) fn ready(&self) {
         self.send(vec![NotifyState::Ready.to_string()], None);
     }
@@ -72,35 +72,34 @@ impl ServiceManager {
         self.send(vec![NotifyState::Status(&one_line(line)).to_string()], None);
     }
 
-    /// Shows how the node has ended, since the manager shows the last line for as long as no other process is started. Waits until
-    /// it is sent, for 200 ms at most.
+    /// Sets the final status line, which the manager displays until the unit starts again. Waits up to 200 ms for it to be sent.
     pub(super) fn ended(&self, how: &str) {
         let (sent, answer) = mpsc::sync_channel(1);
         if self.send(vec![NotifyState::Status(&one_line(how)).to_string()], Some(sent)) {
-            // The process must not wait any longer.
+            // The process exits even if the message was not sent in time.
             let _ = answer.recv_timeout(LAST_WORDS);
         }
     }
 
-    /// Tells that the node stops, and that this may take as long as `within`.
+    /// Reports that the node is stopping, and extends the manager's timeout to `within`.
     pub(super) fn stopping(&self, within: Duration) {
-        // The typed form ends at 71 minutes.
+        // The typed `NotifyState` variant is limited to 71 minutes.
         let extend = format!("EXTEND_TIMEOUT_USEC={}", within.as_micros());
         self.send(vec![NotifyState::Stopping.to_string(), extend], None);
     }
 
-    /// Notes a sign of life of the node, of which the manager's watchdog hears soon.
+    /// Records a heartbeat of the node, which enables the next watchdog ping.
     pub(super) fn alive(&self) {
         self.alive.store(true, Ordering::Relaxed);
     }
 
-    /// Queues a message. Returns false if nobody will read it: a manager that does not listen misses some.
+    /// Queues a message. Returns false if there is no manager or the queue is full.
     fn send(&self, lines: Vec<String>, sent: Option<SyncSender<()>>) -> bool {
         self.messages.as_ref().is_some_and(|messages| messages.try_send(Message { lines, sent }).is_ok())
     }
 }
 
-/// Sends what is queued, and a ping after each `ping_every` in which the node gave a sign of life.
+/// Sends the queued messages, and a ping after each `ping_every` interval with a heartbeat from the node.
 fn talk(queued: &Receiver<Message>, ping_every: Option<Duration>, alive: &AtomicBool) {
     let mut ping_at = ping_every.map(|every| Instant::now() + every);
     let send = |message: &[NotifyState<'_>]| {
@@ -117,7 +116,7 @@ fn talk(queued: &Receiver<Message>, ping_every: Option<Duration>, alive: &Atomic
             Ok(Message { lines, sent }) => {
                 send(&lines.iter().map(|line| NotifyState::Custom(line)).collect::<Vec<_>>());
                 if let Some(sent) = sent {
-                    // Nobody may wait for it any more.
+                    // The receiver may have timed out.
                     let _ = sent.try_send(());
                 }
             }
@@ -135,7 +134,7 @@ fn talk(queued: &Receiver<Message>, ping_every: Option<Duration>, alive: &Atomic
     }
 }
 
-/// Shortens a text to one line of [`STATUS_BYTES_MAX`]. Another line would be another message.
+/// Shortens a text to one line of at most [`STATUS_BYTES_MAX`] bytes. A second line would be parsed as another notification.
 fn one_line(text: &str) -> String {
     let mut line = text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join(" ");
     if line.len() > STATUS_BYTES_MAX {

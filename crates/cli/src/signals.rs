@@ -2,11 +2,11 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGHUP, which asks for a reload of the configuration file.
+/// SIGHUP, which requests a reload of the configuration file.
 pub(super) struct Hangup(Signal);
 
 impl Hangup {
-    /// Starts to handle the signal, which then no longer ends the process.
+    /// Installs the handler, after which the signal no longer terminates the process.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self(signal(SignalKind::hangup())?))
     }
@@ -14,20 +14,20 @@ impl Hangup {
     /// Waits for the next signal.
     ///
     /// # Cancel safety
-    /// No signal is lost, but several at once count as one.
+    /// No signal is lost, but several pending signals are coalesced.
     pub(super) async fn next(&mut self) {
         self.0.recv().await;
     }
 }
 
-/// SIGTERM and SIGINT, which ask for a stop.
+/// SIGTERM and SIGINT, which request a shutdown.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    /// Starts to handle the signals, which then no longer end the process.
+    /// Installs the handlers, after which the signals no longer terminate the process.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }

@@ -106,8 +106,8 @@ fn explain_archive(old: ClusterId, default_archive: Option<&Path>) {
     ));
 }
 
-/// Reads everything that belongs into a snapshot of the cluster. The task log is read as of one moment; the rest changes only
-/// when an operator changes it.
+/// Reads the contents of a snapshot from the cluster. The task log is read consistently; the rest changes only through operator
+/// actions.
 async fn collect(link: &Link, layout: &Layout) -> Result<Snapshot, Failure> {
     let saved_ms = output::now_ms();
     let root = layout.root();
@@ -142,8 +142,8 @@ async fn collect(link: &Link, layout: &Layout) -> Result<Snapshot, Failure> {
     Ok(Snapshot { header, nodes })
 }
 
-/// Reads the task log and its large payloads as of one moment, and adds them to `nodes`. Returns the cluster's epoch (the number
-/// of the newest leader's term), which is read after the log.
+/// Reads a consistent copy of the task log and its large payloads, and adds them to `nodes`. Returns the cluster's epoch, which
+/// is read after the log.
 async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u64, Failure> {
     let mut missing = String::new();
     for _ in 0..TRIES {
@@ -158,7 +158,7 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
                     if survey.has_succeeded(key) {
                         continue 'bodies;
                     }
-                    // The task was removed meanwhile, which the next reading of the log shows.
+                    // The task may have been purged in the meantime, so read the log again.
                     missing = format!("part {part} of the payload of task {key:032x} is missing");
                     whole = false;
                     break 'bodies;
@@ -175,7 +175,7 @@ async fn tasks(link: &Link, layout: &Layout, nodes: &mut Vec<Copy>) -> Result<u6
             );
             return Err(Failure::new(Exit::Failure, message));
         }
-        // Any content marks the log as begun.
+        // Any content marks the log as initialized.
         let mark = if found.log.begun { b"taskd log 1".to_vec() } else { Vec::new() };
         nodes.push(Copy { path: "tasks".to_owned(), data: mark });
         let segments = found.log.segments.into_iter();

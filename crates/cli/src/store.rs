@@ -1,4 +1,4 @@
-//! Sessions with the coordination service, for commands that talk to no node.
+//! Sessions with the coordination service, for commands that bypass the nodes.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -18,22 +18,22 @@ use super::failure::Failure;
 use super::output;
 use crate::exit::Exit;
 
-/// Default address and root path of the coordination service, which is then on this machine.
+/// The default address and root path of the coordination service.
 const DEFAULT: &str = "127.0.0.1:2181/taskd";
 
 /// Configuration file of the node that the package installs.
 pub(super) const NODE_FILE: &str = "/etc/taskd/taskd.toml";
 
-/// Timeout of querying the server at the default address.
+/// The timeout for querying the server at the default address.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Timeout of opening a session.
+/// The timeout for opening a session.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Timeout of closing a session.
+/// The timeout for closing a session.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whether a command deletes or exposes a cluster's data.
@@ -49,8 +49,8 @@ enum Listener {
     Nothing,
     /// A member of a ZooKeeper ensemble.
     Member,
-    /// A server that may be unrelated to the installed node: a keeper that was started to test a restore, for example. Commands
-    /// without options have always used such a server.
+    /// A server that may be unrelated to the installed node, such as a keeper that was started to test a restore. For
+    /// compatibility, commands without options use such a server.
     Separate,
     /// A server that does not respond, and may still be starting.
     Silent(Silence),
@@ -64,7 +64,7 @@ pub(super) fn on_store<T>(
     on_configured(&settings(args, Effect::Ordinary)?, action)
 }
 
-/// Does the same as [`on_store`], with settings that are already loaded.
+/// Like [`on_store`], but with settings that are already loaded.
 pub(super) fn on_configured<T>(
     config: &Config,
     action: impl AsyncFnOnce(&Link, &Layout) -> Result<T, Failure>,
@@ -85,7 +85,7 @@ pub(super) fn on_configured<T>(
     })
 }
 
-/// Does the same as [`on_store`], and passes the options of the session on.
+/// Like [`on_store`], but passes the session's options to `action`.
 pub(super) fn on_store_with<T>(
     args: &StoreArgs,
     effect: Effect,
@@ -241,8 +241,8 @@ fn options(coordination: &Coordination) -> Result<coord::Options, Failure> {
     })
 }
 
-/// Returns the settings for connecting to the coordination service: from the command line's `flag`, otherwise from a node's
-/// configuration `file`. Without both, the service is expected on this machine.
+/// Returns the settings for connecting to the coordination service: from the command line's `flag`, or else from a node's
+/// configuration `file`. If both are missing, the service is expected on this machine.
 fn config(file: Option<&Path>, flag: Option<&str>) -> Result<Config, Failure> {
     let given = flag.or_else(|| file.is_none().then_some(DEFAULT));
     let mut flags = Flags { coordination: given.map(str::to_owned), ..Flags::default() };

@@ -18,7 +18,7 @@ use super::output::{self, Output};
 use super::prefix::Prefix;
 use crate::exit::Exit;
 
-/// Time that an interrupted submission spends on finding out whether the task was accepted.
+/// The timeout for checking whether an interrupted submission was accepted.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(client: &Client, output: Output, args: &SubmitArgs) -> Result<Exit, Failure> {
@@ -106,7 +106,7 @@ impl Accepted {
     }
 }
 
-/// Runs `wait`, which waits for the task `id`. If `interrupt` completes first, tells the user that the task continues.
+/// Runs `wait`, which waits for the task `id`. If `interrupt` completes first, reports that the task is still active.
 pub(super) async fn wait_until(
     interrupt: impl Future,
     id: TaskId,
@@ -144,7 +144,7 @@ pub(super) async fn send(
     let differs = compared.and_then(|mut differs| differs.pop()).flatten();
     let (id, existing) = match answer {
         Some(Submitted::Accepted { id }) => (id, None),
-        // Accepted by an earlier attempt whose answer was lost.
+        // The task was accepted by an earlier request whose response was lost.
         Some(Submitted::Existing { id, .. }) if id == drawn => (id, None),
         Some(Submitted::Existing { id, state }) => (id, Some(state)),
         Some(Submitted::Refused(error)) => return Err(error.into()),
@@ -198,13 +198,13 @@ async fn interrupted(client: &Client, id: TaskId) {
     });
 }
 
-/// Returns the exit code for a task that has ended: 0 if it succeeded, the exit code of its command if that failed, and otherwise
-/// the code for errors of taskd itself.
+/// Returns the exit code for a finished task: 0 if it succeeded, the exit code of its command if that failed, and otherwise the
+/// code for errors of taskd itself.
 pub(super) fn status(task: &TaskView) -> Exit {
     match task.state {
         TaskState::Succeeded => Exit::Ok,
         TaskState::Failed | TaskState::Dead => {
-            // Codes outside of a process's range would be misread, so they become taskd's own failure.
+            // A code that does not fit into an exit status would be misread, so it is reported as a failure of taskd.
             let code =
                 task.last_end().and_then(AttemptEnd::exit_code).and_then(|code| u8::try_from(code).ok());
             code.filter(|code| *code != 0).map_or(Exit::Own, Exit::Task)
@@ -213,8 +213,7 @@ pub(super) fn status(task: &TaskView) -> Exit {
     }
 }
 
-/// Adds the tasks in `after` to the dependencies of `spec`. These tasks must exist already, because the user may have shortened
-/// their ids.
+/// Adds the tasks in `after` to the dependencies of `spec`. The tasks must already exist, because their IDs may be abbreviated.
 async fn wait_for(
     client: &Client,
     spec: &mut TaskSpec,
@@ -227,13 +226,13 @@ async fn wait_for(
     spec.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))
 }
 
-/// Returns how long ago the time was at which a task shall start. `None` if that time is in the future, or if no time is set.
+/// Formats how long ago a task's start time was. Returns `None` if that time is in the future or not set.
 pub(super) fn past(spec: &TaskSpec) -> Option<String> {
     let at = spec.rules.as_ref()?.start_at_ms?;
     (at < output::now_ms()).then(|| format!("{} ago", output::ago(at)))
 }
 
-/// Builds and checks the task that the flags describe. Returns its dependencies separately, because their ids may be shortened.
+/// Builds and checks the task that the flags describe. Returns its dependencies separately, because their IDs may be abbreviated.
 pub(super) fn work<const SCHEDULE: bool>(
     args: &WorkArgs<SCHEDULE>,
 ) -> Result<(TaskSpec, Vec<(String, Condition)>), String> {

@@ -16,7 +16,7 @@ use super::output::{self, Output, Tone, ago, date, fields, json, span, table};
 use super::{bulk, node, run, worker};
 use crate::exit::Exit;
 
-/// Upper bound on searching the audit log for a timeline, which is of use without it too.
+/// The timeout for searching the audit log. A timeline is still useful without the callers.
 const CALLERS_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn show(client: &Client, output: Output, args: &ShowArgs) -> Result<Exit, Failure> {
@@ -42,7 +42,7 @@ async fn steps(client: &Client, task: &TaskView) -> String {
     }
 }
 
-/// Returns the audit log's entries about a task. Returns none if the caller may not read them, or if the nodes do not answer soon.
+/// Returns the audit log's entries about a task, or none if the caller may not read them or the query times out.
 async fn callers(client: &Client, task: &TaskView) -> Vec<AuditEntry> {
     let page = tokio::time::timeout(CALLERS_WITHIN, client.audit(Timeline::callers_of(task))).await;
     page.ok().and_then(Result::ok).map(|page| page.entries).unwrap_or_default()
@@ -154,7 +154,7 @@ fn runner_column(spec: &TaskSpec) -> &'static str {
     if spec.rules().worker { "WORKER" } else { "NODE" }
 }
 
-/// Lists a task's dependencies to print, and marks those that it still waits for.
+/// Returns the rows for a task's dependencies, and marks the pending ones.
 fn awaited(task: &TaskView) -> Vec<(&'static str, String)> {
     let after = task.spec.rules().after.iter().map(|dependency| {
         let open = if task.waits_for.contains(dependency) { " (pending)" } else { "" };
@@ -163,7 +163,7 @@ fn awaited(task: &TaskView) -> Vec<(&'static str, String)> {
     after.collect()
 }
 
-/// Lists a task's settings for priority, retries and placement to print. Schedules show them too.
+/// Returns the rows for a task's priority, retry and placement settings. Also used for schedules.
 pub(super) fn options(spec: &TaskSpec) -> Vec<(&'static str, String)> {
     let Retries { max, backoff_ms, backoff_ms_max } = spec.retries;
     let retries = match max {
@@ -275,7 +275,7 @@ fn attempt(spec: &TaskSpec, attempt: &Attempt) -> (Tone, Vec<String>) {
     (tone, cells)
 }
 
-/// Warns on standard error if leftover processes of an attempt were killed. `number` selects the attempt; none = the newest.
+/// Warns on stderr if leftover processes of an attempt were killed. `number` selects the attempt, by default the latest.
 pub(super) fn warn_of_leftovers(task: &TaskView, number: Option<u32>) {
     let number = number.unwrap_or(task.attempt_count);
     let attempt = task.attempts.iter().find(|attempt| attempt.number == number);
@@ -340,7 +340,7 @@ pub(super) async fn cancel(client: &Client, output: Output, args: &CancelArgs) -
 
 pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> Result<Exit, Failure> {
     let Some(id) = &args.tasks.id else {
-        // The leader retries no step, and reports those that match.
+        // Include steps in the filter: the leader does not retry them, but reports those that match.
         return bulk::run(client, output, &args.tasks.many, true, Some(args)).await;
     };
     if args.with_dependents {
@@ -352,7 +352,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
         let (id, dependents) = ids
             .split_first()
             .ok_or_else(|| Failure::new(Exit::Unknown, "the node returned an empty response"))?;
-        // The task itself is not requeued if it already runs again, so its state is shown.
+        // Show the task's state, because it is not requeued if it is already running again.
         let state =
             client.show(&id.to_string()).await.map(|task| format!("{}; ", task.state)).unwrap_or_default();
         let text = || match dependents.len() {
@@ -376,7 +376,7 @@ pub(super) async fn retry(client: &Client, output: Output, args: &RetryArgs) -> 
     if is_run(&task.spec) && output::progress_is_seen() {
         output::say(&format!("to follow the run: taskd job status --wait {}", output::short(task.id)));
     }
-    // The retry has succeeded, so an error here only costs the hint.
+    // The retry has succeeded, so an error here only suppresses the hint.
     if let Some(count) = client.why(&task.id.to_string()).await.ok().and_then(|why| why.cancelled_dependents)
     {
         let tasks = if count == 1 { "task remains" } else { "tasks remain" };

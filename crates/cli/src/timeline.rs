@@ -19,7 +19,7 @@ const fn words(what: What) -> &'static str {
     }
 }
 
-/// Formats a timeline as a table, with sentences on what it lacks. `runner_column` is the heading for nodes or workers.
+/// Formats a timeline as a table, followed by its gaps. `runner_column` is the heading for nodes or workers.
 pub(super) fn text(told: &Timeline, runner_column: &str) -> String {
     let first = told.timeline.first().map_or(0, |event| event.at_ms);
     let rows: Vec<_> = told.timeline.iter().map(|event| row(event, first, runner_column)).collect();
@@ -36,7 +36,7 @@ pub(super) fn text(told: &Timeline, runner_column: &str) -> String {
     text
 }
 
-/// Returns who caused the event, as words that follow its detail.
+/// Describes who caused the event, as a suffix for its detail.
 fn caller(event: &Event) -> Option<String> {
     let by = event.by.as_ref().map(|by| format!("by {by}"));
     let through = event.through.as_ref().map(|through| format!("via {through}"));

@@ -1,4 +1,4 @@
-//! `taskd token new`: makes a bearer token. No node is asked: only the files of access rules know tokens.
+//! `taskd token new`: creates a bearer token without contacting a node. Tokens are defined only in the access rules file.
 
 use access::Rules;
 use rand::RngExt as _;
@@ -25,7 +25,7 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
     let lines = format!("[token.{name}]\nsha256 = \"{sha256}\"\n{expires}{grants}");
     let role =
         if grants.is_empty() { format!(", and assign a role to \"token:{name}\"") } else { String::new() };
-    // The nodes would refuse the file: better say so now.
+    // Validate the entry now, because the nodes would reject the whole file if it were invalid.
     Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
         .map_err(|(_, message)| Failure::new(Exit::Usage, message))?;
     let json = || {

@@ -1,4 +1,4 @@
-//! `taskd vip list`, `show`, `why` and the orders.
+//! `taskd vip list`, `show`, `why`, `move`, `release`, `drain` and `undrain`.
 
 use client::Client;
 use proto::vip::{
@@ -67,7 +67,7 @@ fn row(service: &ServiceView) -> (Tone, Vec<String>) {
     (tone(service), cells)
 }
 
-/// Describes a virtual IP service's problem and the remedy. `None` if the service has no problem.
+/// Describes a virtual IP service's problem, with a hint. Returns `None` if the service has no problem.
 fn trouble(service: &ServiceView) -> Option<String> {
     let trouble = service.trouble.as_ref()?;
     let mut text = tone(service).paint(&format!("{}: {}", service.service, clean(trouble)));
@@ -208,7 +208,7 @@ pub(super) async fn why(client: &Client, output: Output, service: &ServiceName) 
 
 pub(super) async fn order(client: &Client, output: Output, order: VipOrder) -> Result<Exit, Failure> {
     let look = match &order {
-        // Repeating the order is harmless if it was executed.
+        // Repeating the command is harmless even if it was executed.
         VipOrder::Move { service, to: Some(_) } => {
             format!("taskd vip why {service}; it is safe to rerun the original command")
         }

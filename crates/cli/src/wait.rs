@@ -19,16 +19,16 @@ use crate::exit::Exit;
 
 /// Longest time that one call waits for changes.
 const POLL: Duration = Duration::from_secs(10);
-/// Longest time that one call waits while a user watches the progress bar. Short, because a call ends early when a task changes
-/// its state, but not when only its progress changes.
+/// The longest time that one call waits while the progress bar is visible. It is short because a call returns early when a task's
+/// state changes, but not when only its progress does.
 const POLL_SEEN: Duration = Duration::from_secs(1);
-/// Time without an answer after which the command gives up. Long enough for several failovers.
+/// The time without a response after which the command fails. Long enough for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Number of tasks for which the leader lets one call wait.
+/// The maximum number of tasks that the leader accepts in one watch.
 const WATCHED_MAX: usize = 10_000;
 /// Length to which a result is shortened in text output.
 const RESULT_CHARS_MAX: usize = 200;
-/// Pause after a call that was not answered.
+/// The delay before a failed call is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(client: &Client, output: Output, args: &WaitArgs) -> Result<Exit, Failure> {
@@ -96,10 +96,10 @@ async fn with_result(client: &Client, task: TaskView) -> TaskView {
     shown.ok().filter(|shown| shown.state == task.state).unwrap_or(task)
 }
 
-/// Returns the task with this id or prefix. Of a purged task, which only its whole id finds, returns the final state.
+/// Returns the task with this ID or prefix. A purged task is found only by its full ID, and has only its final state.
 pub(super) async fn find(client: &Client, id: &str) -> Result<TaskView, CallError> {
     let missing = match client.show(id).await {
-        // The final state is also available while the archive is not.
+        // The final state is available even if the archive is not.
         Err(
             error @ CallError::Api(ApiError { kind: ApiErrorKind::NotFound | ApiErrorKind::Unknown, .. }),
         ) => error,
@@ -113,7 +113,7 @@ pub(super) async fn find(client: &Client, id: &str) -> Result<TaskView, CallErro
     }
 }
 
-/// Prints the tasks that have ended and are not in `told` yet, and updates the progress bar.
+/// Prints the finished tasks that are not in `told` yet, and updates the progress bar.
 fn tell(
     output: Output,
     bar: &ProgressBar,

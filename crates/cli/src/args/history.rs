@@ -1,4 +1,4 @@
-//! `taskd task list` and `taskd task show`; and the commands that read the coordination service themselves, `taskd db` and
+//! `taskd task list` and `taskd task show`, and the commands that access the coordination service directly: `taskd db` and
 //! `taskd snapshot`.
 
 use std::collections::BTreeMap;
@@ -85,11 +85,11 @@ impl FilterArgs {
     pub(crate) fn filter(&self, with_steps: bool) -> ListFilter {
         let mut states = self.states.clone();
         if states.contains(&TaskState::Failed) && !states.contains(&TaskState::Dead) {
-            // A task that has used up its retries ends as "dead", not "failed".
+            // A task that has exhausted its retries finishes as "dead", not "failed".
             states.push(TaskState::Dead);
         }
         ListFilter {
-            // Nodes of release 0.1.0 know only this field.
+            // Nodes of release 0.1.0 support only this field.
             state: match states.as_slice() {
                 [one] => Some(*one),
                 _ => None,

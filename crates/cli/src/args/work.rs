@@ -110,7 +110,7 @@ fn parser(option: &'static TaskOption) -> ValueParser {
 fn parse(option: &TaskOption, argument: &str) -> Result<Value, String> {
     let (key, text) = match option.shape {
         Shape::Table => {
-            // A number contains no `=`, so its key may.
+            // A numeric value cannot contain `=`, so the key may contain one.
             let pair =
                 if option.form.is_number() { argument.rsplit_once('=') } else { argument.split_once('=') };
             let (key, text) = pair

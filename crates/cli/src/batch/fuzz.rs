@@ -1,4 +1,4 @@
-//! Reads an input as a batch file. The fuzz target in `tests/fuzz` and the test below run the check.
+//! Checks the batch file parser on arbitrary input, for the fuzz target in `tests/fuzz` and the test below.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;

@@ -88,7 +88,7 @@ fn explain(piece: &Piece, error: &serde_json::Error) -> String {
     format!("line {line}, column {column}: {}{hint}{}", raw::message(error), began(piece, line))
 }
 
-/// Returns a remark with the line where the task begins, for an error that was found in `line`. Empty if both lines are the same.
+/// Returns a note with the task's first line, for an error in `line`. The note is empty if the task starts on that line.
 fn began(piece: &Piece, line: usize) -> String {
     if line == piece.line { String::new() } else { format!(" (in the task starting on line {})", piece.line) }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-/// The JSON text of one task in a batch file, and the place where it begins.
+/// The JSON text of one task in a batch file, and its starting position.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Piece {
     /// Line of the batch file where the task begins, counted from 1.
@@ -48,24 +48,24 @@ pub(super) struct Pieces {
     bytes_max: usize,
     line: usize,
     column: usize,
-    /// True if the last byte was a carriage return. A line feed after it then does not count as another line.
+    /// Whether the last byte was a carriage return, in which case a following line feed does not start another line.
     returned: bool,
     array: Array,
     within: Option<Within>,
 }
 
-/// Tells whether the tasks of the file are wrapped in one JSON array.
+/// Whether the tasks of the file are wrapped in one JSON array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Array {
     /// Neither a task nor an opening bracket has been read yet.
     Unknown,
     No,
-    /// The tasks are in an array that began in this line.
+    /// The tasks are in an array that was opened on this line.
     Open(usize),
     Closed,
 }
 
-/// A task that has been read only in part.
+/// A partially read task.
 #[derive(Default)]
 struct Within {
     piece: Piece,
@@ -73,8 +73,8 @@ struct Within {
     depth: usize,
     text: bool,
     escaped: bool,
-    /// Offset of a comma after which only white space was read. If a closing bracket follows, the comma is removed, because JSON
-    /// does not permit it.
+    /// The offset of a comma that is followed only by whitespace so far. The comma is removed if a closing bracket follows,
+    /// because JSON does not permit trailing commas.
     comma: Option<usize>,
 }
 
@@ -93,7 +93,7 @@ impl Pieces {
             | [1..=255, 0, 1..=255, 0]
             | [0, 1..=255, 0, 1..=255] => {
                 from.read_to_end(&mut start).map_err(|error| error.to_string())?;
-                // Buffered in parts, because the available data is copied for each task.
+                // The buffer limits the size of each chunk, because `next` copies the chunk for every task.
                 Box::new(BufReader::new(Cursor::new(decode(start)?.into_bytes())))
             }
             // The first bytes suffice to reject UTF-32, a compressed file or /dev/zero.
@@ -157,11 +157,11 @@ impl Pieces {
         Ok(if within.depth == 0 { self.within.take().map(|within| within.piece) } else { None })
     }
 
-    /// Checks a byte that is not part of a task: it may separate tasks, or begin the next one.
+    /// Handles a byte outside a task, which must be a separator or the start of the next task.
     fn between(&mut self, byte: u8, line: usize) -> Result<(), String> {
         match (byte, self.array) {
             (b' ' | b'\t' | b'\r' | b'\n', _) | (b',', Array::No | Array::Open(_)) => {}
-            // Byte order marks inside of concatenated files, and the end-of-file character of DOS.
+            // Skip byte order marks in concatenated files, and the DOS end-of-file character.
             (0xEF | 0xBB | 0xBF | 0x1A, _) => {}
             (b'[', Array::Unknown) => self.array = Array::Open(line),
             (b']', Array::Open(_)) => self.array = Array::Closed,

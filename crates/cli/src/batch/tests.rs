@@ -1,4 +1,4 @@
-//! Files as people write them.
+//! Tests of the batch file parser with realistic input.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +119,7 @@ fn one_task_in_every_spelling() {
     assert_eq!(specs(plain), specs(spelled));
 }
 
-/// What each task waits for, by way of joins.
+/// Returns the indices of each item's dependencies, with joins resolved to their own dependencies.
 fn waited_for(items: &[Item]) -> Vec<Vec<usize>> {
     let places: BTreeMap<_, _> =
         items.iter().enumerate().map(|(index, item)| (item.submission.id, index)).collect();

@@ -13,14 +13,14 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{self, Output, now_ms};
 
-/// A bundle to be made, and its place.
+/// A bundle to issue, and its destination path.
 #[derive(Debug)]
 struct Order {
     to: Participant,
     path: PathBuf,
 }
 
-/// A bundle that is in its place.
+/// A bundle that was written or left unchanged.
 #[derive(Debug)]
 struct Done {
     order: Order,
@@ -28,13 +28,13 @@ struct Done {
     place: Place,
 }
 
-/// What a place had before.
+/// The previous contents of a bundle's path.
 #[derive(Clone, Debug)]
 enum Place {
     Empty,
-    /// An earlier bundle, which is replaced.
+    /// An earlier bundle that must be replaced.
     Earlier,
-    /// A bundle that stays.
+    /// An up-to-date bundle that is left unchanged.
     Good(Facts),
 }
 
@@ -82,7 +82,7 @@ fn order(to: Participant, out: Option<&Path>) -> Order {
     Order { path: out.map_or_else(|| file.clone().into(), |out| out.join(&file)), to }
 }
 
-/// Returns the user that runs the command, as a client.
+/// Returns the current user as a client identity.
 fn own_name() -> Result<Participant, Failure> {
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
     let name = user.map(|user| user.name).unwrap_or_default();
@@ -92,7 +92,7 @@ fn own_name() -> Result<Participant, Failure> {
     name.parse().map(Participant::Client).map_err(unfit)
 }
 
-/// Makes the bundles that are missing or outdated. Nothing is written if one of the places has something else.
+/// Issues the bundles that are missing or outdated. Writes nothing if any destination contains an unrelated file.
 fn fill(output: Output, orders: Vec<Order>, make: &MakeArgs) -> Result<Vec<Done>, Failure> {
     let folder = Folder::open(make.dir.path.as_deref(), false)?;
     let ca = folder.authority()?.ok_or_else(|| no_authority(folder.path()))?;
@@ -114,7 +114,7 @@ fn fill(output: Output, orders: Vec<Order>, make: &MakeArgs) -> Result<Vec<Done>
     Ok(done)
 }
 
-/// Checks the place of a bundle.
+/// Classifies the existing file at a bundle's path.
 fn look(order: &Order, ca: &Authority, issued: &[Issued], new: bool) -> Result<Place, Failure> {
     let Order { to, path } = order;
     let last = issued.iter().find(|one| one.name == to.name());

@@ -1,4 +1,4 @@
-//! Files with private keys.
+//! Reads and writes files that contain private keys.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// Upper bound on the size of a file with certificates.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a file. `None` if there is none.
+/// Reads a file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     let mut bytes = Vec::new();
     let done = fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -27,24 +27,24 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     }
 }
 
-/// Writes a file that only its owner may read. Whoever reads it at the same time gets the former text or the whole new one.
+/// Atomically writes a file that only its owner can read.
 ///
-/// A file that is replaced keeps its owner, and a group that may read it: the node may run as another user.
+/// A replaced file retains its owner, its group and the group's read permission, because the node may run as another user.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     replace(path, text).map_err(|error| failure("write", path, &error))
 }
 
-/// Creates a folder that only its owner may enter, if there is none. Those above it are open to others as usual: `/etc/taskd` has
+/// Creates a directory with mode 0700 unless it exists. Parent directories get the default mode, because `/etc/taskd` contains
 /// more than keys.
 pub(super) fn create_dir(path: &Path) -> Result<(), Failure> {
     let above = path.parent().map_or(Ok(()), fs::create_dir_all);
-    // Recursive, so that one which is there is no error.
+    // In recursive mode, an existing directory is not an error.
     let made = above.and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(path));
     made.map_err(|error| failure("create", path, &error))
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    // A link stays one.
+    // Replace the target of a symbolic link, not the link.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let former = if_exists(fs::metadata(path))?;
     let mut temporary = path.clone().into_os_string();
@@ -56,7 +56,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     file.replace(text.as_bytes())
 }
 
-/// Describes a failure to `act` on a file.
+/// Returns the error for a failed file operation. `act` is a verb, such as "read".
 pub(super) fn failure(act: &str, path: &Path, error: &io::Error) -> Failure {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => "; run this command as the file's owner or with sudo",

@@ -1,4 +1,4 @@
-//! The CA's folder: its key with its certificates in `ca.pem`, and a copy of each certificate that it signed in `issued/`.
+//! The CA directory: `ca.pem` contains the CA's key and certificates, and `issued/` a copy of each certificate that it signed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,16 +12,16 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output;
 
-/// Folder of root's CA.
+/// The default CA directory for root.
 const SYSTEM: &str = "/etc/taskd/ca";
-/// Others hold the folder for some milliseconds, but a script may start many at once.
+/// The timeout for locking the directory. A command holds the lock for milliseconds, but a script may run many concurrently.
 const LOCK_WITHIN: Duration = Duration::from_secs(5);
 
-/// A CA's folder that nobody else changes until this is dropped.
+/// A CA directory that is locked exclusively until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
-    /// What a command line needs to name it: empty for the user's own folder.
+    /// The `--dir` option to append to suggested commands, or an empty string for the default directory.
     pub(super) flag: String,
     _lock: fs::File,
 }
@@ -39,7 +39,7 @@ impl Issued {
     }
 }
 
-/// Returns the folder that `--dir` names, or else the user's.
+/// Returns the `--dir` argument, or else the user's default CA directory.
 pub(super) fn path(dir: Option<&Path>) -> PathBuf {
     match dir {
         Some(dir) => dir.to_owned(),
@@ -49,13 +49,13 @@ pub(super) fn path(dir: Option<&Path>) -> PathBuf {
 }
 
 impl Folder {
-    /// Opens the folder, and creates it if `create` is set.
+    /// Opens and locks the directory, and creates it first if `create` is set.
     pub(super) fn open(dir: Option<&Path>, create: bool) -> Result<Self, Failure> {
         let path = path(dir);
         if create {
             files::create_dir(&path)?;
         }
-        // Others than its owner cannot tell what is in the folder.
+        // Only the owner can search the directory, so a permission error must not be reported as a missing CA.
         let file = path.join("ca.pem");
         let exists = file.try_exists().map_err(|error| files::failure("read", &file, &error))?;
         if !create && !exists {
@@ -85,7 +85,7 @@ impl Folder {
         &self.path
     }
 
-    /// Reads the CA. `None` if there is none yet.
+    /// Reads the CA. Returns `None` if there is none yet.
     pub(super) fn authority(&self) -> Result<Option<Authority>, Failure> {
         let file = self.path.join("ca.pem");
         if fs::metadata(&file).is_ok_and(|file| file.mode() & 0o077 != 0) {
@@ -97,7 +97,7 @@ impl Folder {
         authority(&self.path)
     }
 
-    /// Stores the CA in place of the former one.
+    /// Replaces the stored CA.
     pub(super) fn store(&self, authority: &Authority) -> Result<(), Failure> {
         files::write(&self.path.join("ca.pem"), &authority.to_pem())
     }
@@ -107,13 +107,13 @@ impl Folder {
         issued(&self.path)
     }
 
-    /// Remembers the latest certificate of a node or client.
+    /// Stores a copy of the latest certificate of a node or client.
     pub(super) fn remember(&self, to: &Participant, facts: &Facts) -> Result<(), Failure> {
         files::create_dir(&self.path.join("issued"))?;
         files::write(&self.copy_of(to.name()), &facts.to_pem())
     }
 
-    /// Forgets a node or client that is gone.
+    /// Deletes the stored certificate of a decommissioned node or client.
     pub(super) fn forget(&self, name: &str) -> Result<(), Failure> {
         let copy = self.copy_of(name);
         fs::remove_file(&copy).map_err(|error| files::failure("remove", &copy, &error))
@@ -124,7 +124,7 @@ impl Folder {
     }
 }
 
-/// Reads the CA in the folder `path`. `None` if there is none.
+/// Reads the CA in the directory `path`. Returns `None` if there is none.
 pub(super) fn authority(path: &Path) -> Result<Option<Authority>, Failure> {
     let path = path.join("ca.pem");
     let Some(file) = files::read(&path)? else { return Ok(None) };
@@ -135,7 +135,7 @@ pub(super) fn authority(path: &Path) -> Result<Option<Authority>, Failure> {
     Authority::read(&file).map(Some).map_err(unusable)
 }
 
-/// Returns the certificates that the CA in the folder `path` has signed, the latest one of each name.
+/// Returns the latest certificate for each name that the CA in the directory `path` has signed.
 pub(super) fn issued(path: &Path) -> Result<Vec<Issued>, Failure> {
     let path = path.join("issued");
     let entries = match fs::read_dir(&path) {
@@ -150,7 +150,7 @@ pub(super) fn issued(path: &Path) -> Result<Vec<Issued>, Failure> {
             continue;
         };
         let certificates = certificates::read(&files::read(&path)?.unwrap_or_default());
-        // A copy that somebody damaged says nothing, and the next certificate of that name replaces it.
+        // A corrupt copy is ignored; the next certificate with that name replaces it.
         if let Some(facts) = certificates.ok().and_then(|found| found.into_iter().next()) {
             issued.push(Issued { name: name.to_owned(), facts });
         }
@@ -159,7 +159,7 @@ pub(super) fn issued(path: &Path) -> Result<Vec<Issued>, Failure> {
     Ok(issued)
 }
 
-/// Describes that there is no CA in the folder `path`.
+/// Returns the error for a directory without a CA.
 pub(super) fn no_authority(path: &Path) -> Failure {
     let elsewhere = match path == Path::new(SYSTEM) || !Path::new(SYSTEM).exists() {
         true => "run this command on the machine that has the CA, or create one for a new cluster with `taskd cert ca`"

@@ -1,20 +1,20 @@
-//! What becomes of a file that is already where a new bundle is to go.
+//! Decides whether an existing file may be overwritten with a new bundle.
 
 use certificates::{Authority, Bundle, Facts, Participant, read_credentials};
 
-/// Decision about the place of a new bundle.
+/// The classification of an existing file at a bundle's path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Present {
-    /// The file is an earlier bundle of the same node or client, to be replaced: it ends soon, or the CA has changed. Copies of it
-    /// that are in use stay valid.
+    /// An earlier bundle of the same node or client that must be replaced, because it expires soon or the CA has changed. Copies
+    /// that are in use remain valid.
     Outdated,
-    /// The file is as a new one would be, and lasts for long: it stays, so that a repeated command changes nothing.
+    /// An up-to-date bundle with over half of its lifetime left. It is retained, which makes the command idempotent.
     Good(Box<Facts>),
-    /// The file has something else, perhaps a key without a copy. The text says what.
+    /// An unrelated file, possibly the only copy of a key. The string explains the mismatch.
     Foreign(String),
 }
 
-/// Judges the contents of a file. `last` is the certificate that the CA made last for `to`.
+/// Classifies the contents of a file. `last` is the latest certificate that the CA issued for `to`.
 pub(super) fn judge(
     file: &[u8],
     to: &Participant,

@@ -11,22 +11,22 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{self, Output, Tone, now_ms};
 
-/// Time before the end of a certificate from which on it is marked.
+/// The remaining lifetime below which a certificate is highlighted.
 const SOON_MS: u64 = 30 * 86_400_000;
 
-/// What is known about a private key.
+/// The status of the private key in the displayed files.
 #[derive(Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case", const_into_str)]
 enum Key {
     /// There is none.
     None,
-    /// Its certificate is shown.
+    /// The key matches the displayed certificate with this subject.
     #[strum(to_string = "belongs")]
     Of(String),
-    /// Its certificate is not among those that are shown.
+    /// The key matches none of the displayed certificates.
     #[strum(to_string = "mismatch")]
     Other,
-    /// It cannot be used, for this reason.
+    /// The key cannot be used, for this reason.
     Unusable(String),
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn show(output: Output, args: &ShowCertArgs) -> Result<Exit, Failure>
     output.finish(json, || format!("{}{}", table(&certificates), key.sentence()))
 }
 
-/// Returns what this machine has: a CA with everything that it has signed, or else a bundle in one of the usual places.
+/// Returns the local CA with all certificates that it has signed, or else the bundle at one of the default paths.
 fn own(ca: &Path) -> Result<(Vec<Facts>, Key), Failure> {
     if let Some(authority) = folder::authority(ca)? {
         let own = [Some(authority.certificate()), authority.former()].into_iter().flatten().cloned();
@@ -56,7 +56,7 @@ fn own(ca: &Path) -> Result<(Vec<Facts>, Key), Failure> {
     }
 }
 
-/// Reads the certificates of several files, and the key that one of them has.
+/// Reads the certificates in several files, and the private key if one of them contains it.
 fn of(paths: &[PathBuf]) -> Result<(Vec<Facts>, Key), Failure> {
     let (mut certificates, mut keys) = (Vec::new(), Vec::new());
     for path in paths {

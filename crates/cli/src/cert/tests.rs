@@ -1,4 +1,4 @@
-//! Commands as people type them, and repeat them.
+//! Tests of `taskd cert` command lines, including repeated ones.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::output::now_ms;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Runs `taskd cert` with `line`, in which `@` stands for `dir`, with the CA in `@/ca`.
+/// Runs `taskd cert` with `line`, in which `@` is replaced by `dir`, and with the CA in `@/ca`.
 fn cert(dir: &Path, line: &str) -> Result<(), String> {
     let line = format!("taskd cert {line} --dir @/ca").replace('@', &dir.display().to_string());
     let Command::Cert(args) = Cli::try_parse_from(line.split(' ')).unwrap().command else { unreachable!() };
@@ -82,7 +82,7 @@ fn a_name_means_one_participant_and_a_foreign_file_stays() {
     }
     assert!(cert(dir, "client n1 --out @/x").unwrap_err().contains("a node named n1 already exists"));
     assert!(cert(dir, "node ada --out @/x").unwrap_err().contains("a client named ada already exists"));
-    // All places are looked at before anything is written.
+    // All destinations are checked before anything is written.
     fs::write(dir.join("n3.pem"), "my notes").unwrap();
     assert!(cert(dir, "node n2 n3 --out @ --new").unwrap_err().contains("n3.pem: not a certificate bundle"));
     assert_eq!(read(&dir.join("n3.pem")), b"my notes");
@@ -148,7 +148,7 @@ fn an_earlier_bundle_is_replaced_when_half_of_its_time_is_over() {
     assert_eq!(verdict(&n1, &next, 0), Present::Outdated);
     let n2 = Participant::Node("n2".parse().unwrap());
     assert!(matches!(verdict(&n2, &ca, 0), Present::Foreign(_)));
-    // The CA made it, but was retired since: only its own copy tells.
+    // The issuing CA has been retired, so only the stored copy identifies the certificate.
     let next = next.retired();
     assert!(matches!(verdict(&n1, &next, 0), Present::Foreign(_)));
     let known = judge(issued.bundle.as_bytes(), &n1, &next, Some(&issued.facts), now);

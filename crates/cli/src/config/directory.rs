@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::node_file;
 use crate::output::{self, clean};
 
-/// The maximum number of directory entries that are examined, which also ends a loop of symbolic links.
+/// The maximum number of directory entries that are examined, which also bounds a symbolic link loop.
 const ENTRIES_MAX: usize = 10_000;
 
 /// The maximum depth of subdirectories.
@@ -64,7 +64,7 @@ fn paths(directory: &Path) -> Result<Vec<PathBuf>, String> {
             if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
                 continue;
             }
-            // A broken link may stand for a missing file or directory, whose entries an apply would remove.
+            // A broken link may refer to a missing file or directory, whose sections an apply would remove.
             let metadata = path.metadata().map_err(|error| unreadable(&path, error))?;
             match name.rsplit_once('.') {
                 _ if metadata.is_dir() => pending.push((path, depth + 1)),

@@ -13,13 +13,13 @@ use crate::failure::Failure;
 /// Upper bound on the size of a configuration file.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A file as it is, and as it is to be.
+/// A file's current and desired contents.
 #[derive(Debug)]
 pub(super) struct Planned {
     pub(super) path: PathBuf,
-    /// Present text. `None` if there is no such file.
+    /// The current text, or `None` if the file does not exist.
     pub(super) present: Option<String>,
-    /// Text that the file is to have.
+    /// The desired text.
     pub(super) wanted: String,
 }
 
@@ -28,7 +28,7 @@ impl Planned {
         self.present.as_ref() != Some(&self.wanted)
     }
 
-    /// Writes the file if it changes. The former one stays beside it, with `.old` behind its name.
+    /// Writes the file if it changes, and retains the previous version with the suffix `.old`.
     pub(super) fn write(&self) -> Result<(), Failure> {
         if !self.changes() {
             return Ok(());
@@ -45,7 +45,7 @@ impl Planned {
     }
 
     fn replace(&self) -> io::Result<()> {
-        // A link stays one.
+        // Replace the target of a symbolic link, not the link.
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let directory = path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(directory)?;
@@ -53,10 +53,10 @@ impl Planned {
         if former.is_some() {
             fs::copy(&path, unused(&path))?;
         }
-        // The server reads either the former file or the whole one, whatever the user's umask is.
+        // Replace the file atomically, and make it readable by the server regardless of the user's umask.
         let temporary = beside(&path, ".new");
         let mut file = AtomicFile::new(&path, &temporary).mode(0o644);
-        // Who may read it stays as it was: people add passwords.
+        // Preserve the owner and mode, because users may have added passwords.
         if let Some(former) = former {
             file = file.owner(former.uid(), former.gid()).mode(former.mode() & 0o777);
         }
@@ -64,8 +64,8 @@ impl Planned {
     }
 }
 
-/// Keeps a second setup of the same files away until it is dropped, since they belong together. Locks the nearest directory that
-/// exists, and changes nothing.
+/// Excludes concurrent setups, which could leave the files inconsistent, until the returned file is dropped. Locks the nearest
+/// existing directory, so it creates nothing.
 pub(super) fn lock(directory: &Path) -> Result<fs::File, Failure> {
     let place = directory.ancestors().find(|place| place.is_dir()).unwrap_or(Path::new("/"));
     let failed = |why: String| Failure::new(Exit::Failure, format!("cannot lock {}: {why}", place.display()));
@@ -79,7 +79,7 @@ pub(super) fn lock(directory: &Path) -> Result<fs::File, Failure> {
     }
 }
 
-/// Returns a name for a copy of a file that no earlier copy has. The hundredth takes the place of the one before.
+/// Returns an unused name for a backup of `path`. Once there are 99 backups, the last one is overwritten.
 fn unused(path: &Path) -> PathBuf {
     let names = (1..100).map(|count| match count {
         1 => beside(path, ".old"),
@@ -89,7 +89,7 @@ fn unused(path: &Path) -> PathBuf {
     names.into_iter().find(|name| name.symlink_metadata().is_err()).unwrap_or(is_last)
 }
 
-/// Replaces the values of passwords, which settings and options of Java can have, before a text is shown.
+/// Redacts the passwords in ZooKeeper settings and Java options, for display.
 pub(super) fn without_passwords(text: &str) -> String {
     const NAME: &str = "password";
     let lower = text.to_ascii_lowercase();
@@ -115,7 +115,7 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// Reads a text file. `None` if there is none.
+/// Reads a text file. Returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
     match text::read_utf8(path, BYTES_MAX) {
         Ok(text) => Ok(Some(text)),

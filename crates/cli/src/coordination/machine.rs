@@ -1,4 +1,4 @@
-//! Which member of an ensemble this machine is.
+//! Identifies this machine among the members of an ensemble.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,13 +10,13 @@ use futures::future::join_all;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Time for the name servers to answer.
+/// The timeout for a DNS lookup.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns this machine's id among the members, which is its place in the list, from 1. `me` is what the user says.
+/// Returns this machine's server ID, which is its 1-based position among the members. `me` is the argument of `--me`.
 ///
 /// # Errors
-/// A member's name is unknown, or this machine is not exactly one of the members.
+/// A member's name cannot be resolved, or this machine is not exactly one of the members.
 pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failure> {
     let hosts = members.hosts();
     let found = join_all(hosts.iter().map(|host| addresses(host))).await;
@@ -67,15 +67,15 @@ pub(super) async fn id(members: &Members, me: Option<&str>) -> Result<u8, Failur
     }
 }
 
-/// Returns the id of the member `me`. `mine` are the members that have addresses of this machine: none where it is reached through
-/// another one.
+/// Returns the server ID of the member `me`. `mine` lists the indices of the members with a local address; it is empty if this
+/// machine is reached through another address, as with NAT.
 fn named(hosts: &[String], mine: &[usize], me: &str) -> Result<u8, Failure> {
     let me = me.trim().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
     let Some(index) = hosts.iter().position(|host| *host == me) else {
         return Err(usage(format!("--me {me} is not one of the members ({})", text::and(hosts))));
     };
     match mine.first() {
-        // The line of another machine: two servers would have one id.
+        // The command was copied from another machine, and would give two servers the same ID.
         Some(own) if !mine.contains(&index) => {
             Err(usage(format!("--me {me} refers to another machine: this machine is {}", hosts[*own])))
         }
@@ -91,7 +91,7 @@ fn place(index: usize) -> u8 {
     u8::try_from(index + 1).unwrap_or(u8::MAX)
 }
 
-/// Returns the addresses of a host; none if its name is unknown.
+/// Returns the addresses of a host, or none if its name cannot be resolved.
 async fn addresses(host: &str) -> Vec<IpAddr> {
     let lookup = tokio::net::lookup_host((host, 0));
     match tokio::time::timeout(RESOLVED_WITHIN, lookup).await {

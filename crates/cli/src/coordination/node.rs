@@ -11,44 +11,43 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 pub(super) use crate::store::NODE_FILE as FILE;
 
-/// Access rules, which the package delivers.
+/// The access rules file that the package installs.
 const ACCESS: &str = "/etc/taskd/access.toml";
 
-/// Credentials for ZooKeeper, which the operator writes: the same on every machine.
+/// The ZooKeeper credentials file, which the operator creates with the same contents on every machine.
 const CREDENTIALS: &str = "/etc/taskd/coordination.auth";
 
 /// The node's certificate, with its key and the CA.
 const BUNDLE: &str = "/etc/taskd/node.pem";
 
-/// What nodes trust each other by.
+/// How nodes authenticate each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
     /// Every node has a certificate.
     Certificates,
-    /// Whoever reaches a node can pose as one.
+    /// The network is trusted: anyone who can reach a node can impersonate one.
     Network,
 }
 
-/// Files beside that of the node which exist, and are named in it.
+/// The auxiliary files that exist and that the node configuration should refer to.
 #[derive(Clone, Debug, Default)]
 struct Beside {
     access: bool,
     credentials: bool,
-    /// The node's certificate. `None` if there is none, or if the node does without.
+    /// The node's bundle, or `None` if the node does not use TLS.
     bundle: Option<OwnBundle>,
 }
 
-/// What a node's bundle says.
+/// The properties of a node's bundle that affect its configuration.
 #[derive(Clone, Debug, Default)]
 struct OwnBundle {
-    /// The ids that a node with its certificate can have.
+    /// The node IDs for which the certificate is valid.
     nodes: Vec<String>,
-    /// Whether it has the credentials for ZooKeeper.
+    /// Whether the bundle contains ZooKeeper credentials.
     credentials: bool,
 }
 
 impl OwnBundle {
-    /// Reads the bundle at `path`.
     fn read(path: &Path) -> Result<Self, Failure> {
         let failed = |why: String| Failure::new(Exit::Failure, why);
         let at = path.display();
@@ -71,14 +70,14 @@ impl OwnBundle {
             return Err(failed(message));
         }
         Ok(Self {
-            // A number has more behind it, since TLS takes it for an address otherwise.
+            // A numeric ID has a suffix in the certificate, because TLS would otherwise parse it as an IP address.
             nodes: own.iter().map(|name| name.split('.').next().unwrap_or(name).to_owned()).collect(),
             credentials: certificates::read_credentials(&bytes).is_some(),
         })
     }
 }
 
-/// Values of a node's file that ZooKeeper's configuration follows.
+/// The node settings on which ZooKeeper's configuration depends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Needs {
     /// `tasks.log_bytes_budget`.
@@ -87,7 +86,7 @@ pub(super) struct Needs {
     pub(super) tick: Duration,
 }
 
-/// Reads what the node needs of ZooKeeper. Values that are missing or cannot be read are the defaults.
+/// Extracts the settings that affect ZooKeeper from a node's file. Uses the defaults for missing or invalid values.
 pub(super) fn needs(text: Option<&str>) -> Needs {
     let file = text.and_then(|text| text.parse::<DocumentMut>().ok()).unwrap_or_default();
     let get = |section: &str, key: &str| file.get(section)?.get(key);
@@ -113,18 +112,19 @@ pub(super) fn secure_port(text: &str) -> Option<u16> {
     Some(hosts(text)?.parse::<coord::Hosts>().ok()?.servers.first()?.port)
 }
 
-/// True if a node's file names this ensemble.
+/// Returns true if a node's file specifies this ensemble.
 fn has_hosts(text: &str, wanted: &str) -> bool {
     hosts(text).as_deref() == Some(wanted)
 }
 
-/// Returns the id in a node's file.
+/// Returns `node.id` of a node's file.
 pub(super) fn id(text: &str) -> Option<String> {
     let file = text.parse::<DocumentMut>().ok()?;
     file.get("node")?.get("id")?.as_str().map(str::to_owned)
 }
 
-/// Returns what a node of this ensemble trusts, by its file. `None` if the file names another ensemble, or no other machines.
+/// Infers the authentication mode from a node's file. Returns `None` if the file specifies another ensemble, or matches neither
+/// `--node` nor `--insecure-node`.
 pub(super) fn trust(text: &str, hosts: &str) -> Option<Trust> {
     let file = text.parse::<DocumentMut>().unwrap_or_default();
     let insecure = file.get("node").and_then(|node| node.get("insecure")?.as_bool());
@@ -138,7 +138,7 @@ pub(super) fn trust(text: &str, hosts: &str) -> Option<Trust> {
     }
 }
 
-/// Returns the directory in which a node keeps its cluster if it has a coordination service of its own.
+/// Returns the data directory of the node's embedded keeper, if it has one.
 fn own_keeper(text: &str) -> Option<PathBuf> {
     let file = text.parse::<DocumentMut>().ok()?;
     let is_embedded = file.get("coordination")?.get("embedded")?.as_bool()?;
@@ -146,10 +146,11 @@ fn own_keeper(text: &str) -> Option<PathBuf> {
     is_embedded.then(|| Path::new(data).join("keeper"))
 }
 
-/// Returns the file of a node on the machine `me` whose ensemble is `hosts`, with whatever else the present one says.
+/// Plans the configuration file of the node on machine `me` with the ensemble `hosts`. Preserves all other settings.
 ///
 /// # Errors
-/// The file cannot be read; or it names another address or ensemble, or the node has a cluster of its own, and `replace` is not set.
+/// The file cannot be read; or `replace` is not set, and the file specifies another address or ensemble, or the node has the data
+/// of a single-node cluster.
 pub(super) fn file(
     path: &Path,
     me: &str,
@@ -190,7 +191,7 @@ fn edited(
         present.unwrap_or_default().parse().map_err(|error: toml_edit::TomlError| error.to_string())?;
     let (listen, advertise) = match me.parse::<IpAddr>() {
         Ok(address) => (SocketAddr::new(address, proto::DEFAULT_PORT).to_string(), None),
-        // The name may mean 127.0.1.1 on its own machine.
+        // Listen on all addresses, because the name may resolve to 127.0.1.1 on this machine.
         Err(_) => (format!("0.0.0.0:{}", proto::DEFAULT_PORT), Some(format!("{me}:{}", proto::DEFAULT_PORT))),
     };
     let mut wanted = vec![("node", "listen", listen)];
@@ -259,7 +260,7 @@ fn edited(
     Ok(file.to_string())
 }
 
-/// Returns a section of the file, which is made if it is missing.
+/// Returns a section of the file, and creates it if it is missing.
 fn table<'a>(file: &'a mut DocumentMut, section: &str) -> Result<&'a mut Table, String> {
     let item = file.entry(section).or_insert_with(|| Item::Table(Table::new()));
     item.as_table_mut().ok_or_else(|| format!("{section} must be a table: use [{section}]"))

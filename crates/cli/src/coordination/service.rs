@@ -1,4 +1,4 @@
-//! Debian's service `zookeeper` on this machine.
+//! Controls Debian's `zookeeper` service on this machine.
 
 use std::fs;
 use std::path::Path;
@@ -15,31 +15,31 @@ use crate::failure::Failure;
 /// Start script of the package `zookeeperd`.
 const SCRIPT: &str = "/etc/init.d/zookeeper";
 
-/// File with the process id, written by the start script.
+/// The PID file that the start script writes.
 const PID: &str = "/run/zookeeper/zookeeper.pid";
 
-/// Link that systemd keeps while the unit runs. Newer packages have a unit that does not use the start script.
+/// A link that exists while the systemd unit is active. Newer packages have a unit that does not use the start script.
 const INVOCATION: &str = "/run/systemd/units/invocation:zookeeper.service";
 
-/// Link by which `update-alternatives` chooses the configuration.
+/// The link with which `update-alternatives` selects the configuration.
 const CHOICE: &str = "/etc/alternatives/zookeeper-conf";
 
-/// Time for a command. A stop waits up to 35 s for the server.
+/// The timeout for an external command. Stopping the server can take up to 35 s.
 const COMMAND_WITHIN: Duration = Duration::from_secs(90);
 
-/// True if the system has Debian's way to choose between configurations.
+/// Returns true if the system has Debian's `update-alternatives`.
 pub(super) fn is_debian() -> bool {
     Path::new("/usr/bin/update-alternatives").exists()
 }
 
-/// True if the package that starts ZooKeeper is installed.
+/// Returns true if the package that starts ZooKeeper is installed.
 pub(super) fn is_installed() -> bool {
     Path::new(SCRIPT).exists() && Path::new("/usr/share/java/zookeeper.jar").exists()
 }
 
-/// True if the server was started before one of its files changed, or before they were chosen.
+/// Returns true if the server was started before one of its files changed, or before the configuration was selected.
 pub(super) fn is_stale() -> bool {
-    // Of a link, its own time.
+    // For a symbolic link, use the modification time of the link itself.
     let changed = |path: &Path| fs::symlink_metadata(path).and_then(|file| file.modified()).ok();
     let Some(started) = changed(Path::new(PID)).or_else(|| changed(Path::new(INVOCATION))) else {
         return false;
@@ -49,14 +49,14 @@ pub(super) fn is_stale() -> bool {
     files.iter().filter_map(|file| changed(&Path::new(OWN).join(file))).any(|changed| changed > started)
 }
 
-/// True if the server's process runs.
+/// Returns true if the server's process is running.
 pub(super) fn runs() -> bool {
     let Ok(pid) = fs::read_to_string(PID) else { return Path::new(INVOCATION).is_symlink() };
     let pid = pid.trim();
     !pid.is_empty() && pid.bytes().all(|byte| byte.is_ascii_digit()) && Path::new("/proc").join(pid).exists()
 }
 
-/// Makes taskd's configuration that of the packages, also of those that are installed later.
+/// Selects taskd's configuration for the ZooKeeper packages, including those that are installed later.
 pub(super) async fn link() -> Result<(), Failure> {
     run("update-alternatives", &["--install", LINK, "zookeeper-conf", OWN, "50"]).await?;
     run("update-alternatives", &["--set", "zookeeper-conf", OWN]).await
@@ -87,21 +87,21 @@ async fn run(program: &str, arguments: &[&str]) -> Result<(), Failure> {
     }
 }
 
-/// Step after which the server runs with the present files.
+/// The action that makes the server use the current files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// Leave the server alone: it runs with them.
+    /// Do nothing, because the server already uses them.
     Leave,
-    /// Start the server, which does not run.
+    /// Start the server, which is not running.
     Start,
-    /// Restart the server: nobody loses anything by that, or the user wants it.
+    /// Restart the server, because it is not in use or the user passed `--restart`.
     Restart,
     /// Leave the decision to the user, for this reason.
     Ask(String),
 }
 
-/// Decides what to do with the server. `srvr` is what it says of itself, `others` the number of other members that serve, and
-/// `majority` the number that the ensemble needs.
+/// Decides how to apply the files. `srvr` is the server's response to the `srvr` command, `others` the number of other serving
+/// members, and `majority` the quorum size.
 pub(super) fn decide(
     runs: bool,
     is_stale: bool,
@@ -116,7 +116,7 @@ pub(super) fn decide(
         return Act::Leave;
     }
     match srvr {
-        // The number of the last write: the server that a package has started has none.
+        // A zxid of 0 means that the server, typically started by the package, has never processed a write.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => Act::Restart,
         Ok(Srvr::Serves { mode: Mode::Standalone, .. }) if !may_restart => Act::Ask(
             "ZooKeeper is in use as a standalone server on this machine, and its data may be lost \
@@ -136,7 +136,7 @@ pub(super) fn decide(
              machine at a time"
                 .to_owned(),
         ),
-        // It may serve others, although not this question.
+        // The server may be serving clients even though this query failed.
         Ok(Srvr::Forbidden | Srvr::Foreign) | Err(Silence::Late | Silence::Closed | Silence::NoRoute)
             if !may_restart =>
         {
@@ -146,7 +146,7 @@ pub(super) fn decide(
                     .to_owned(),
             )
         }
-        // Without a majority it serves nobody.
+        // A server without a quorum, or one that is not listening, has no clients.
         _ => Act::Restart,
     }
 }

@@ -1,4 +1,4 @@
-//! Files of ZooKeeper on this machine: what they are to say, and how they differ.
+//! Plans the local ZooKeeper configuration files, and compares them with the existing ones.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,16 +10,16 @@ use super::files::{Planned, read, without_passwords};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// Configuration that Debian's packages use: a link, which `update-alternatives` sets.
+/// The configuration directory of Debian's packages, a link that `update-alternatives` manages.
 pub(super) const LINK: &str = "/etc/zookeeper/conf";
 
 /// Directory of the configuration that taskd writes.
 pub(super) const OWN: &str = "/etc/zookeeper/conf_taskd";
 
-/// Additions to Debian's service.
+/// The systemd drop-in file for Debian's service.
 pub(super) const UNIT: &str = "/etc/systemd/system/zookeeper.service.d/taskd.conf";
 
-/// Settings of the example that Debian's package delivers.
+/// The settings in the example configuration of Debian's package.
 const EXAMPLE: [(&str, &[&str]); 8] = [
     ("tickTime", &["2000"]),
     ("initLimit", &["10"]),
@@ -31,10 +31,10 @@ const EXAMPLE: [(&str, &[&str]); 8] = [
     ("admin.serverPort", &["8080"]),
 ];
 
-/// Returns the files of a member in `directory`.
+/// Plans the files of a member in `directory`.
 ///
 /// # Errors
-/// The files exist and have other values, which only `replace` permits to change.
+/// The existing files have different values, and `replace` is not set.
 pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<Planned>, Failure> {
     let mut differences = Vec::new();
     let mut files = Vec::new();
@@ -42,7 +42,7 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
         files.push(Planned { path, present, wanted });
     };
 
-    // An empty file, as after a crash, is none.
+    // Treat an empty file, which a crash can leave behind, as missing.
     let written = |text: &&String| !text.trim().is_empty();
     let present = read(&directory.join("zoo.cfg"))?;
     let parsed = present.as_ref().filter(written).map(|text| ZooCfg::parse(text));
@@ -63,7 +63,7 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     }
     add(directory.join("zoo.cfg"), present, wanted.to_string());
 
-    // The package has a link from the data directory to this one.
+    // The package links `myid` in the data directory to the one in the configuration directory.
     let id_file = match plan.paths == Paths::default() {
         true => directory.join("myid"),
         false => plan.paths.data.join("myid"),
@@ -81,7 +81,7 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     let heap_mib = Plan::heap_mib(plan.log_bytes_budget);
     let wanted = match present.as_ref().filter(written) {
         None => plan.environment(),
-        // More does no harm.
+        // A larger heap is acceptable.
         Some(text) if Environment::parse(text).heap_bytes().is_some_and(|heap| heap >= heap_mib << 20) => {
             text.replace('\r', "")
         }
@@ -109,19 +109,19 @@ pub(super) fn files(directory: &Path, plan: &Plan, replace: bool) -> Result<Vec<
     ))
 }
 
-/// Returns the hosts of the members that a configuration names, in the order of their ids.
+/// Returns the hosts of the members in a configuration, ordered by server ID.
 pub(super) fn hosts(file: &ZooCfg) -> Vec<String> {
     file.peers().into_iter().filter_map(|peer| Some(peer.ok()?.1.host)).collect()
 }
 
-/// Checks that no server loses what it has stored because the members change in a way that lets others agree without it. `answers`
-/// are those of the planned members, in their order: servers say with which members they run.
+/// Checks that the new member list cannot form a quorum without the servers that have the data. `answers` are the responses of
+/// the planned members, in order, and include the member list that each server is using.
 pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> Result<(), Failure> {
     let data = plan.paths.data.join("version-2");
     let configured = read(&effective.join("zoo.cfg"))?.map(|text| ZooCfg::parse(&text)).unwrap_or_default();
     let configured: Vec<_> = configured.peers().into_iter().flatten().collect();
-    // Elections have numbers from 1. Without one, no ensemble has relied on this server yet. Only root and ZooKeeper see it, and
-    // nobody else gets beyond a dry run.
+    // Epochs start at 1, so a server without one has never been part of a quorum. Only root and ZooKeeper can read the file, but
+    // other users can only do a dry run.
     let epoch = match fs::read_to_string(data.join("currentEpoch")) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
             return Err(Failure::new(Exit::Failure, format!("cannot read {}: {error}", data.display())));
@@ -132,7 +132,7 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
     let (own, others): (Vec<_>, Vec<_>) = running.partition(|(id, _)| *id == plan.id);
     let own = own.into_iter().chain(epoch.filter(|epoch| *epoch > 0).map(|_| (plan.id, &configured)));
     let agreeing = others.iter().filter(|(_, peers)| is_list(plan.members.hosts(), peers)).count();
-    // What the others say comes first: this machine's list may be the wrong one.
+    // Check the other servers' lists first, because this machine's list may be the wrong one.
     for (id, present) in others.iter().copied().chain(own) {
         let present = Peer::voters(present);
         if present.is_empty() {
@@ -165,12 +165,12 @@ pub(super) fn keeps_data(effective: &Path, plan: &Plan, answers: &[Answer]) -> R
     Ok(())
 }
 
-/// True if these members have the hosts of the list, in its order.
+/// Returns true if `peers` has exactly these hosts, in the same order.
 fn is_list(hosts: &[String], peers: &[(u8, Peer)]) -> bool {
     peers.iter().map(|(_, peer)| &peer.host).eq(hosts)
 }
 
-/// Returns the additions to Debian's service, unless somebody has changed them.
+/// Plans the systemd drop-in file. An existing file is left unchanged.
 pub(super) fn unit() -> Result<Planned, Failure> {
     let path = PathBuf::from(UNIT);
     let present = read(&path)?;
@@ -178,7 +178,7 @@ pub(super) fn unit() -> Result<Planned, Failure> {
     Ok(Planned { path, present, wanted })
 }
 
-/// Lists the settings of `present` that `wanted` changes or takes out.
+/// Lists the settings of `present` that `wanted` changes or removes.
 fn differing(present: &ZooCfg, wanted: &ZooCfg) -> Vec<String> {
     let settings = present.settings().filter(|(_, name, value)| present.get(name) == Some(value));
     let changed = settings.filter(|(_, name, value)| wanted.get(name) != Some(value));
@@ -190,8 +190,8 @@ fn differing(present: &ZooCfg, wanted: &ZooCfg) -> Vec<String> {
         .collect()
 }
 
-/// Checks that no configuration loses its effect that somebody wrote: the link leads to taskd's, to the package's example, or
-/// nowhere. Returns the directory that loses its effect.
+/// Checks that no user-written configuration would be deactivated: unless `replace` is set, the link must be missing or point to
+/// taskd's configuration or the package's example. Returns the directory that would be deactivated.
 pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<PathBuf>, Failure> {
     if link.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         let link = link.display();
@@ -226,7 +226,7 @@ pub(super) fn foreign(link: &Path, own: &Path, replace: bool) -> Result<Option<P
     ))
 }
 
-/// Returns the directories of a server whose files are in `directory`, if that is not Debian's.
+/// Returns the server's directories: those under `directory` if it is given, and otherwise Debian's.
 pub(super) fn paths(directory: Option<&Path>) -> Paths {
     directory.map_or_else(Paths::default, |directory| Paths {
         conf: directory.to_owned(),
@@ -326,7 +326,7 @@ mod tests {
         let check = |members: &str, running: &str| {
             let mut plan = plan(members);
             plan.paths.data = path.join("data");
-            // This machine's server does not run. The others do, if they have members.
+            // The local server is stopped. The others are running with the member list `running`, unless it is empty.
             let peers: Vec<_> = ZooCfg::parse(running).peers().into_iter().flatten().collect();
             let conf = Conf { id: 2, tick: plan.tick, peers };
             let silent = Answer { srvr: Err(Silence::Refused), conf: None };

@@ -1,4 +1,4 @@
-//! `taskd db protect`: changes who may use the cluster's data in ZooKeeper.
+//! `taskd db protect`: changes the ACLs of the cluster's data in ZooKeeper.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::store::{Effect, on_store_with};
 
-/// Time between two lines of progress.
+/// The interval between progress lines.
 const TOLD_EVERY: Duration = Duration::from_secs(2);
 
 pub(super) fn main(store: &StoreArgs, args: &ProtectArgs) -> Result<Exit, Failure> {

@@ -1,4 +1,4 @@
-//! Analyses a task log that was read: its contents and problems. Pure.
+//! Analyzes the contents and problems of a task log. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use coord::log::reading::{Segment, Stored};
 use proto::task::TaskState;
 use task_store::{Inspected, inspect};
 
-/// Upper bound on the problems of one kind that are listed one by one. The others are only counted.
+/// The maximum number of problems of one kind that are listed individually. The others are only counted.
 const TOLD_MAX: usize = 100;
 
 /// Data of a cluster as read from the coordination service: the task log, and what is needed to check it.
@@ -32,7 +32,7 @@ pub(crate) struct Newest {
     pub(crate) record: Option<Result<Inspected, String>>,
 }
 
-/// Result of analysing a cluster's task log.
+/// The result of analyzing a cluster's task log.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// The log's segments by number, without those that cannot be read.
@@ -41,9 +41,9 @@ pub(crate) struct Survey {
     pub(crate) keys: BTreeMap<u128, Newest>,
     /// Number of entries that newer entries for the same key have replaced.
     pub(crate) dead: u64,
-    /// Sentences on damage, because of which the log cannot be replayed or data are missing.
+    /// Descriptions of damage that prevents a replay or implies data loss.
     pub(crate) problems: Vec<String>,
-    /// Sentences on facts that are worth knowing but are no damage.
+    /// Informational messages that do not indicate damage.
     pub(crate) notes: Vec<String>,
     /// Names of parts of large payloads that belong to no task.
     pub(crate) unreferenced: BTreeSet<String>,
@@ -148,7 +148,7 @@ impl Survey {
         let mut wanted = BTreeSet::new();
         let mut missing = Vec::new();
         for (key, body) in self.references() {
-            // Listing the parts of a size that a damaged record claims could exhaust the memory.
+            // A corrupt record can have a size so large that listing its parts would exhaust memory.
             if body.bytes() > proto::FRAME_BYTES_MAX as u64 {
                 missing.push(format!(
                     "the payload of task {key:032x} has an invalid size of {} bytes",
@@ -187,7 +187,7 @@ impl Survey {
         }
     }
 
-    /// Returns where the large payloads of the present tasks are stored, each with the task's key.
+    /// Returns the references to large payloads in live records, each with its record's key.
     pub(crate) fn references(&self) -> Vec<(u128, BodyRef)> {
         let live =
             self.keys.iter().filter_map(|(key, newest)| Some((key, newest.record.as_ref()?.as_ref().ok()?)));
@@ -201,7 +201,7 @@ impl Survey {
         record.and_then(|record| record.state()) == Some(proto::task::TaskState::Succeeded)
     }
 
-    /// Returns the size of all records that are still valid, in bytes.
+    /// Returns the size of all live records, in bytes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.keys.values().filter(|newest| newest.record.is_some()).map(|newest| newest.bytes).sum()
     }
@@ -214,13 +214,13 @@ impl Survey {
         self.keys.values().filter_map(|newest| newest.record.as_ref()?.as_ref().ok())
     }
 
-    /// Returns the longest time for which, according to the log, a node may run tasks without hearing from a leader.
+    /// Returns the longest time for which, according to the log, a node may run tasks without leader contact.
     pub(crate) fn fence(&self) -> Duration {
         let fence = self.live().filter_map(Inspected::fence).max().unwrap_or_default();
         fence.saturating_add(self.live().filter_map(Inspected::tolerance).max().unwrap_or_default())
     }
 
-    /// Counts the records that are still valid by their kind, such as task or schedule.
+    /// Counts the live records by kind, such as task or schedule.
     pub(crate) fn kinds(&self) -> BTreeMap<&'static str, u64> {
         self.live().fold(BTreeMap::new(), |mut kinds, record| {
             *kinds.entry(record.kind()).or_default() += 1;

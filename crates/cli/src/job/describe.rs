@@ -59,7 +59,7 @@ pub(super) fn job(job: &JobView) -> String {
     parts.join("\n\n")
 }
 
-/// Formats the work of each step in a resumed run.
+/// Formats the planned action for each step of a resumed run.
 pub(super) fn plan(plan: &ResumePlan) -> String {
     let rows = plan.steps.iter().map(|step| {
         let action = match (plan.cleanups.contains(&step.name), step.action) {

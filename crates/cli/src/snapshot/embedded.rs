@@ -28,7 +28,7 @@ const STOPPED_AFTER: Duration = Duration::from_secs(1);
 /// Pause between two connection attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Timeout of stopping the keeper.
+/// The timeout for stopping the keeper.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 /// Operation on the keeper's data.
@@ -93,7 +93,7 @@ fn check(data_dir: &Path, purpose: Purpose) -> Result<(), Failure> {
             Exit::Unavailable,
             format!("the node is not running, and {path} contains no cluster"),
         )),
-        // The node would refuse to join the restored cluster, and emptying the directory then would delete that cluster.
+        // The node could not join the restored cluster, and emptying the directory afterward would delete that cluster.
         Purpose::Restore if names.any(|name| name != KEEPER && name != ARCHIVE && name != "lost+found") => {
             Err(Failure::new(
                 Exit::Failure,

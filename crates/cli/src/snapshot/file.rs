@@ -181,7 +181,7 @@ struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Reads a line with its line feed, which is missing if the line is cut short or too long.
+    /// Reads a line including its line feed, which is missing if the line is truncated or too long.
     fn line(&mut self) -> Result<Vec<u8>, Unusable> {
         let mut line = Vec::new();
         self.from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;

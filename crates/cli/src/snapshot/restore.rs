@@ -1,8 +1,8 @@
 //! Creates a cluster from a snapshot.
 //!
-//! A fencing token consists of cluster and epoch. The restored state becomes *another* cluster, so tokens of the old one are
-//! invalid in it. The epoch continues well above the saved one all the same: this protects storage that compares only
-//! epochs, and every new term is above the epochs in the log, as its replay requires.
+//! A fencing token consists of a cluster ID and an epoch. The restored cluster gets a new ID, so tokens of the old one are
+//! invalid in it. Its epoch nevertheless starts well above the saved one. This protects storage that compares only epochs, and
+//! ensures that every new term is above the epochs in the log, as replay requires.
 
 use std::time::Duration;
 
@@ -18,23 +18,20 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output;
 
-/// Number that a restore adds to the epoch, which counts the terms of a cluster's leaders. So the restored cluster is ahead of
-/// terms that began after the snapshot was saved.
+/// The amount by which a restore increases the epoch, to exceed the terms that began after the snapshot was saved.
 const EPOCH_LEAP: u64 = 1_000;
 
-/// Upper bound on the operations in one transaction. The next constant is the bound on its bytes, because ZooKeeper accepts less
-/// than 1 MiB.
+/// The maximum number of operations in one transaction. The next constant bounds its size, which ZooKeeper limits to 1 MiB.
 const STEPS_MAX: usize = 500;
 const STEP_BYTES_MAX: usize = 512 * 1024;
 
 /// Timeout of one transaction in ZooKeeper.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Upper bound on the attempts at a transaction. It is repeated if its answer was lost.
+/// The maximum number of attempts at a transaction, which is retried if its response was lost.
 const TRIES: usize = 20;
 
-/// Time that a restore waits in addition for the end of old tasks, because the clocks of their nodes may be slow. Twice the value
-/// that a leader uses.
+/// The additional wait for old tasks to terminate, because their nodes' clocks may be slow. Twice the value that a leader uses.
 const DRIFT: Duration = Duration::from_secs(2);
 
 /// The cluster that a restore has created.
@@ -45,14 +42,14 @@ pub(super) struct Restored {
     pub(super) nodes: usize,
 }
 
-/// Tells whether and how a restore replaces a cluster that exists already.
+/// The options for replacing an existing cluster.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Over {
     /// Permits deleting the existing cluster.
     pub(super) replaces: bool,
-    /// True if the restore first waits until no task of the existing cluster can still run.
+    /// Whether the restore first waits until no task of the existing cluster can still be running.
     pub(super) waits: bool,
-    /// Longest time for which a node may run tasks without hearing from a leader, according to the snapshot.
+    /// The longest time for which a node may run tasks without leader contact, according to the snapshot.
     pub(super) fence: Duration,
 }
 
@@ -63,7 +60,7 @@ pub(super) async fn restore(
     over: Over,
 ) -> Result<Restored, Failure> {
     let root = layout.root();
-    // Drawn before anything is changed.
+    // Build the new cluster record first, so that an unsupported snapshot changes nothing.
     let cluster = ClusterId::from_u128(rand::random());
     let record = reborn(cluster, snapshot)?;
     let mut epoch = snapshot.header.epoch;
@@ -97,7 +94,7 @@ pub(super) async fn restore(
     for node in &snapshot.nodes {
         match node.path.as_str() {
             "cluster" | "epoch" => {}
-            // The directory's content says that the log was begun. It may be written only after the first segment.
+            // The znode's data marks the log as initialized. It may be written only after the first segment.
             "tasks" if !node.data.is_empty() => {
                 batch.create(link, format!("{root}/tasks"), Vec::new()).await?;
                 batch.set(link, format!("{root}/tasks"), node.data.clone()).await?;
@@ -117,8 +114,8 @@ pub(super) async fn restore(
     Ok(Restored { cluster, epoch, nodes: nodes + 1 })
 }
 
-/// Waits until no task of the old cluster can still run. A node ends its tasks after it has heard from no leader for the time
-/// `fence`, so this covers tasks that are not in the snapshot too.
+/// Waits until no task of the old cluster can still be running. A node terminates its tasks after `fence` without leader contact,
+/// so this also covers tasks that are not in the snapshot.
 async fn wait(fence: Duration) {
     if fence.is_zero() {
         return;
@@ -131,8 +128,8 @@ async fn wait(fence: Duration) {
     tokio::time::sleep(span).await;
 }
 
-/// Returns the snapshot's record of the cluster, with a new id for the restored one. The level of features stays the same,
-/// because the task log may need them.
+/// Returns the snapshot's cluster record with the new cluster ID. The feature level is retained, because the task log may depend
+/// on it.
 fn reborn(cluster: ClusterId, snapshot: &Snapshot) -> Result<Vec<u8>, Failure> {
     let record = snapshot.get("cluster");
     let record = record.ok_or_else(|| Failure::new(Exit::Failure, "the snapshot has no cluster record"))?;
@@ -202,7 +199,7 @@ async fn wipe(link: &Link, layout: &Layout) -> Result<(), Failure> {
         for chunk in paths.chunks(STEPS_MAX) {
             let Some(last) = chunk.last() else { continue };
             let ops = chunk.iter().map(|path| Op::Delete { path: path.clone(), version: None }).collect();
-            // Nodes that vanished meanwhile are fine; the next round finds the rest.
+            // A node may have been deleted concurrently; the next iteration finds the remaining ones.
             drop(write(link, ops, ReadBack::Gone { path: last.clone() }).await);
         }
     }
@@ -224,7 +221,7 @@ async fn raise_epoch(link: &Link, layout: &Layout, epoch: u64) -> Result<(), Fai
         }
         let set = Op::Set { path: path.clone(), data: Vec::new(), version: None };
         let ops = vec![set; left.min(STEPS_MAX)];
-        // Progress is read back, because an answer may have been lost.
+        // The next iteration reads the version again, because a response may have been lost.
         if let Err(error) = write(link, ops, ReadBack::Data { path: path.clone(), data: Vec::new() }).await {
             failed += 1;
             if failed == TRIES {
