@@ -1,4 +1,4 @@
-//! The node behind the server, as a trait.
+//! The interface between the HTTP server and its node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use tarpc::server::Serve;
 
 use crate::proxy::Proxied;
 
-/// What the server asks of its node, for one connection.
+/// The node's operations that the server needs for one connection.
 pub trait Backend: Send + Sync + 'static {
-    /// Answers a health check with a sentence: `Ok` if it passes.
+    /// Runs a health check. Returns a one-line message, as `Ok` if the check passes.
     fn check(&self, check: Check<'_>) -> Result<String, String>;
 
     /// Returns the metrics in Prometheus' text format.
@@ -33,37 +33,37 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the API with the rights of the `token`, or else of the user that has opened the connection. A forwarded request never
-    /// has that user's identity.
+    /// Opens a session with the rights of `token`, or else of the user that opened the connection. A forwarded request never has
+    /// that user's identity.
     fn enter(&self, token: Option<String>, proxied: Proxied) -> BoxFuture<'_, Result<Session, BadToken>>;
 }
 
-/// Questions of load balancers, supervisors and schedulers.
+/// A health check for load balancers, supervisors and orchestrators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check<'a> {
-    /// Whether the process works. Never depends on other machines: who restarts what fails this would restart the whole cluster
-    /// with its coordination service.
+    /// Whether the process is responsive. This never depends on other machines, or a coordination outage would make supervisors
+    /// restart the whole cluster.
     Live,
     /// Whether the node has joined the cluster and is not stopping.
     Ready,
-    /// Whether the node leads, within its lease.
+    /// Whether the node is the leader and its lease is valid.
     Leader,
-    /// Whether the addresses of the virtual IP service of this name are on this node.
+    /// Whether this node holds the addresses of the named virtual IP service.
     Holds(&'a str),
 }
 
-/// A caller, with the API as it may use it.
+/// An authenticated caller, and an API client with its rights.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// The caller as access rules name it, such as `user:ada`.
+    /// The caller's name in the access rules, such as `user:ada`.
     pub who: String,
     /// The caller's role.
     pub role: Role,
-    /// Name of the node that answers.
+    /// The ID of the responding node.
     pub node: String,
     /// The node's API.
     pub api: ApiClient<Calls>,
-    /// The check that precedes reading a body.
+    /// The authorization check that runs before a request body is read.
     pub permits: Arc<dyn Permits>,
 }
 
@@ -79,7 +79,7 @@ pub trait Permits: fmt::Debug + Send + Sync {
     fn grants(&self) -> Grants;
 }
 
-/// A call as far as its method and path describe it.
+/// The description of a call that is available from its method and path, before its body is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Intent<'a> {
     /// Name of the RPC, in snake case.
@@ -109,15 +109,15 @@ pub enum Right {
     Operate,
 }
 
-/// Answer of the API, once it is there.
+/// The future response to an API request.
 pub type Answered = BoxFuture<'static, Result<ApiResponse, ServerError>>;
 
-/// The node's API in this process, as a stub of [`ApiClient`]. Cheap to clone.
+/// The node's in-process API, as a stub for [`ApiClient`]. Cheap to clone.
 #[derive(Clone)]
 pub struct Calls(Arc<dyn Fn(Context, ApiRequest) -> Answered + Send + Sync>);
 
 impl Calls {
-    /// Wraps a function that answers requests.
+    /// Wraps a function that handles requests.
     pub fn new(answer: impl Fn(Context, ApiRequest) -> Answered + Send + Sync + 'static) -> Self {
         Self(Arc::new(answer))
     }

@@ -1,10 +1,11 @@
-//! Refuses what other web sites make a browser send.
+//! Rejects cross-site requests and DNS rebinding.
 //!
-//! A browser sends requests in the name of its user, from this machine, whatever page asks for them. Two rules keep such pages
-//! out. `Host` must be an address or a name that belongs to this node, so that no foreign name can be pointed here (DNS
-//! rebinding). And a request that changes something must come from our own page, if a browser says where it comes from.
+//! Any web page can make a browser on this machine send requests with its user's authority. Two rules prevent abuse. `Host` must
+//! be an IP address or a name of this node, so that a foreign name cannot be pointed here (DNS rebinding). A request that changes
+//! state must come from this node's web UI, if the browser reports its origin.
 //!
-//! Both headers are compared as text. `headers::Host` and `headers::Origin` would accept more, such as a user name before the host.
+//! Both headers are compared as text. `headers::Host` and `headers::Origin` would accept more, such as a user name before the
+//! host.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use crate::problem::{Answer, Problem};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     names: Arc<[String]>,
-    /// True if every name without a dot will do. A foreign web site has a dot in its name, and reaches a Unix socket too once
-    /// somebody has forwarded a port to it.
+    /// Whether every name without a dot is accepted. Names with a dot are still checked, because a foreign site can also reach a
+    /// Unix socket through a forwarded port.
     short: bool,
 }
 
@@ -57,10 +58,10 @@ pub(crate) fn covers(names: &[String], host: &str) -> bool {
     })
 }
 
-/// Checks a request before anything is done for it. `is_own` gets the host in lower case, without a port or a final dot.
+/// Checks a request before it is handled. `is_own` receives the host in lower case, without a port or a final dot.
 ///
 /// # Errors
-/// The request was meant for another host, or another web site has sent it.
+/// The request is addressed to another host, or is a cross-site request.
 pub(crate) fn check(
     method: &Method,
     host: Option<&str>,
@@ -81,7 +82,7 @@ pub(crate) fn check(
     }
     let foreign_site = text(header::HeaderName::from_static("sec-fetch-site"))
         .is_some_and(|site| !["same-origin", "none"].contains(&site));
-    // Behind a proxy, the scheme can differ: the host counts.
+    // Compare only the host, because the scheme can differ behind a proxy.
     let foreign_origin = text(header::ORIGIN)
         .is_some_and(|origin| origin.split_once("://").map(|(_, rest)| rest) != Some(host));
     if foreign_site || foreign_origin {

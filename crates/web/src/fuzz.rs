@@ -1,4 +1,4 @@
-//! Reads an input as the body of a request. The fuzz target in `tests/fuzz` and the test below run the check.
+//! Checks the request body parser on arbitrary input, for the fuzz target in `tests/fuzz` and the test below.
 
 use std::convert::Infallible;
 
@@ -11,7 +11,7 @@ use crate::api::parse::{self, Tasks};
 use crate::problem::Problem;
 use crate::read::{json, receive};
 
-/// The size limit of the check, above the size from which a body is large.
+/// The body size limit in this check. It exceeds the threshold for large bodies, so that both paths are covered.
 const BYTES_MAX: usize = 2 * Budget::SMALL_BYTES_MAX;
 
 /// Checks one input. Its first byte selects the framing and the rest is the body.

@@ -1,4 +1,4 @@
-//! Health checks: one sentence each, for everybody.
+//! Health checks, which need no authentication and respond with one line.
 
 use axum::extract::Path;
 use axum::http::{HeaderValue, Method, StatusCode, header};

@@ -1,35 +1,36 @@
-//! The HTTP side of a node: health checks, metrics, the API as JSON, live events, and the page.
+//! The HTTP server of a node: health checks, metrics, the JSON API, live events, and the web UI.
 //!
 //! ```text
-//! connection ──► Server ──► browser (Host, Origin) ──► Visitor (who asks) ──► handler ──► ApiClient, in this process
+//! connection ──► Server ──► browser (Host, Origin) ──► Visitor (authentication) ──► handler ──► in-process ApiClient
 //! ```
 //!
-//! **Invariant** a handler has no logic of its own: it translates a request into a call of [`proto::api::Api`], which passes the
-//! node's guard as every other call does, and the answer into JSON.
+//! **Invariant** a handler has no logic of its own: it translates a request into a call of [`proto::api::Api`], which the node
+//! authorizes like any other call, and the response into JSON.
 //!
-//! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's [`client::net::Budget`].
+//! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's
+//! [`client::net::Budget`].
 //!
 //! | module | contents |
 //! |---|---|
-//! | `backend` | [`Backend`]: what the server asks of its node |
+//! | `backend` | [`Backend`]: the server's interface to its node |
 //! | `server` | [`Server`]: serves one connection |
 //! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
 //! | `long_polls` | separate connection limits for workers and waiting clients |
 //! | `activity` | whether a connection is idle, and its timeouts |
-//! | `patient` | gives up on clients that do not read |
+//! | `patient` | write timeouts and half-closed connections |
 //! | `repoll` | keeps a connection that wakes itself on its thread |
-//! | `browser` | refuses what other web sites make a browser send |
+//! | `browser` | rejects cross-site requests and DNS rebinding |
 //! | `proxy` | recognizes requests that a reverse proxy has forwarded |
-//! | `visitor` | who sends a request: bearer token, cookie, or the connection's user |
+//! | `visitor` | identifies the caller by bearer token, cookie, or the connection's user |
 //! | `problem` | errors as `application/problem+json` |
-//! | `read` | what a request says in its path, query and body |
-//! | `api` | the calls below `/v1` |
+//! | `read` | extractors for a request's path, query and body |
+//! | `api` | the endpoints under `/v1` |
 //! | `sse` | responses as server-sent events, with keep-alives |
-//! | `hub` | events for everybody who listens |
+//! | `hub` | distributes events to listeners |
 //! | `health` | `/livez`, `/readyz`, `/leader`, `/holds/SERVICE` |
 //! | `fuzz` | the check that the fuzzer runs on request bodies |
 //! | `metrics` | `/metrics` |
-//! | `page` | the page for browsers |
+//! | `page` | the web UI |
 
 mod activity;
 mod api;

@@ -1,4 +1,4 @@
-//! `/metrics`: the node's figures for Prometheus.
+//! `/metrics`: the node's Prometheus metrics.
 
 use axum::http::header;
 use axum::response::IntoResponse;

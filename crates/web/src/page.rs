@@ -1,4 +1,4 @@
-//! The page for browsers. Its files are part of the program.
+//! Serves the web UI, whose files are embedded in the binary.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -11,12 +11,12 @@ use headers::{ETag, HeaderMapExt as _, IfNoneMatch};
 
 use crate::problem::Problem;
 
-/// The page itself, which names the other files.
+/// The entry page, which loads the other files.
 const INDEX: &str = "index.html";
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => {
-        /// Files of the page, by name.
+        /// The files of the web UI, by name.
         const FILES: &[(&str, &[u8])] = &[$(($name, include_bytes!(concat!("../page/", $name)))),*];
     };
 }
@@ -81,7 +81,8 @@ pub(crate) fn routes() -> Router {
     )
 }
 
-/// Answers with a file, unless the browser has it already. Browsers ask each time, so that they never mix two releases.
+/// Responds with a file, or with 304 if the browser has cached it. Browsers revalidate on every use, so that they never mix files
+/// of two releases.
 fn file(name: &str, headers: &HeaderMap) -> Response {
     let Some((name, content)) = FILES.iter().find(|(known, _)| *known == name) else {
         return Problem::not_found(format!("web UI file {name:?} not found")).into_response();

@@ -1,5 +1,4 @@
-//! A connection that does not wait for ever for a client that has stopped reading, and does wait for one that has only stopped
-//! sending.
+//! A stream wrapper that times out stalled writes and supports half-closed connections.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,20 +11,20 @@ use tokio::time::{Sleep, sleep};
 
 use crate::activity::Activity;
 
-/// A stream whose writes fail if the other end takes nothing for too long.
+/// A stream whose writes fail if the peer reads nothing for too long.
 ///
-/// A client may close its side behind its request, as `nc -N` does, and still wait for the answer. hyper would take that for the end
-/// of the connection, so the stream ends only once the answer has begun.
+/// A client may shut down its write side after the request, as `nc -N` does, and still wait for the response. hyper would then
+/// close the connection, so the EOF is withheld until the response has started.
 #[derive(Debug)]
 pub(crate) struct Patient<S> {
     stream: S,
     within: Duration,
     activity: Arc<Activity>,
-    /// Runs while a write waits.
+    /// The timer of a blocked write.
     waits: Option<Pin<Box<Sleep>>>,
-    /// True from the first byte of a request to the first one of its answer.
+    /// True from the first byte of a request to the first byte of its response.
     owes: bool,
-    /// True if the client has closed its side, and hyper does not know it yet.
+    /// Whether an EOF from the client is being withheld from hyper.
     closed: bool,
 }
 

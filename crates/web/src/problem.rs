@@ -10,7 +10,7 @@ use proto::message::{ErrorCause, TOO_MANY_READS_SHOWN};
 use serde::Serialize;
 use tarpc::client::RpcError;
 
-/// Seconds after which a client may ask again while the cluster has no leader.
+/// Seconds after which a client may retry while the cluster has no leader.
 const LEADER_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("2");
 
 /// Seconds after which a client may retry a request that was rejected with 429.
@@ -74,12 +74,12 @@ impl Problem {
         self.status
     }
 
-    /// The request is not valid.
+    /// Creates a 400 error for an invalid request.
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", text::excerpt(&detail.into(), QUOTING_BYTES_MAX))
     }
 
-    /// Returns true if the caller may not do what it asked for.
+    /// Returns true if the request was denied.
     pub(crate) fn is_forbidden(&self) -> bool {
         self.kind == "forbidden"
     }
@@ -89,7 +89,7 @@ impl Problem {
         self.kind == "full"
     }
 
-    /// Names the place in the request where the problem is.
+    /// Prefixes the message with the problem's location in the request.
     pub(crate) fn within(mut self, place: &str) -> Self {
         self.detail = format!("{place}: {}", self.detail);
         self
@@ -100,12 +100,12 @@ impl Problem {
         Self { done: Done::Unknown, ..self }
     }
 
-    /// All places are taken at the moment.
+    /// Creates a 429 error for an exhausted limit.
     pub(crate) fn full(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "full", detail)
     }
 
-    /// Nothing has this name.
+    /// Creates a 404 error.
     pub(crate) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", detail)
     }

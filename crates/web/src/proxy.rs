@@ -1,4 +1,4 @@
-//! Recognizes requests that a reverse proxy has forwarded. The headers need no trust, because they can only reduce access.
+//! Recognizes requests that a reverse proxy has forwarded. The headers need not be trusted, because they can only reduce access.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderName, Version, header};
@@ -6,7 +6,7 @@ use axum::http::{HeaderName, Version, header};
 /// The header with which a proxy makes its clients authenticate. Its value is ignored.
 const REQUIRE_TOKEN: &str = "taskd-require-token";
 
-/// The beginnings of the names of headers that proxies add.
+/// The name prefixes of headers that proxies add.
 const FORWARDING: [&str; 12] = [
     "cdn-loop",
     "cf-connecting-ip",
@@ -25,9 +25,9 @@ const FORWARDING: [&str; 12] = [
 /// The evidence that a proxy has forwarded a request, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Proxied {
-    /// The request looks like a direct one.
+    /// The request shows no sign of a proxy.
     Unknown,
-    /// The request looks like a proxy's.
+    /// The request has headers that are typical of a proxy.
     Likely,
     /// The request has the header `Taskd-Require-Token`.
     Declared,

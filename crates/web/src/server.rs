@@ -39,7 +39,7 @@ use crate::{api, health, metrics, page};
 const LINGER_WITHIN: Duration = Duration::from_secs(5);
 const LINGER_BYTES_MAX: u64 = 32 << 20;
 
-/// Limits of what one client may send.
+/// The size, time and concurrency limits of the server.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Upper bound on the body of any request, in bytes. Only submissions may be this large.
@@ -51,9 +51,9 @@ pub struct Limits {
     /// Time after which an idle connection is closed. Longer than the 60 s for which proxies and client pools commonly keep one,
     /// so that the client closes it first and no request races with the close.
     pub idle_max: Duration,
-    /// Time after which a client that takes nothing of its answer loses the connection.
+    /// Time after which a connection is closed if its client reads nothing of the response.
     pub read_within: Duration,
-    /// Upper bound on the answers without an end of their own that are sent at a time: events, and output that is followed.
+    /// Upper bound on concurrent open-ended responses: event streams and followed output.
     pub streams_max: usize,
     /// Upper bound on the connections of workers, and separately on those of clients that wait for results.
     pub long_polls_max: usize,
@@ -87,11 +87,11 @@ pub struct Server {
     routes: Router,
     /// The routes of connections beyond the limit of their listener.
     overflow_routes: Router,
-    /// Ends live events and other streams, which have no end of their own.
+    /// Cancelled on shutdown, to terminate open-ended responses such as event streams.
     ending: CancellationToken,
 }
 
-/// What handlers get: the node as one connection sees it.
+/// The node's state as seen from one connection, passed to every handler.
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) backend: Arc<dyn Backend>,
@@ -130,7 +130,7 @@ impl Site {
     }
 }
 
-/// Places for answers without an end of their own.
+/// The slots for open-ended responses.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams(Arc<Semaphore>);
 
@@ -139,10 +139,10 @@ impl Streams {
         Self(Arc::new(Semaphore::new(max)))
     }
 
-    /// Takes a place, for as long as the answer is sent.
+    /// Acquires a slot, which must be held while the response is sent.
     ///
     /// # Errors
-    /// All places are taken.
+    /// All slots are in use.
     pub(crate) fn begin(&self) -> Answer<OwnedSemaphorePermit> {
         Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
             let detail =
@@ -169,7 +169,7 @@ impl Server {
         }
     }
 
-    /// Takes requests for every `Host` without a dot: for Unix sockets, where `curl` needs some name.
+    /// Accepts every `Host` without a dot, because `curl` needs an arbitrary host name for a Unix socket.
     #[must_use]
     pub fn for_unix_socket(self) -> Self {
         Self { names: self.names.and_short_ones(), ..self }
@@ -180,15 +180,15 @@ impl Server {
         self.budget.clone()
     }
 
-    /// Ends streams and idle connections, and lets other answers be sent to their end.
+    /// Starts a graceful shutdown: closes streams and idle connections, and lets other responses complete.
     pub fn end(&self) {
         self.ending.cancel();
     }
 
-    /// Serves a connection until its client closes it, it is idle for too long, or the server ends.
+    /// Serves a connection until its client closes it, it is idle for too long, or the server shuts down.
     ///
     /// # Cancel safety
-    /// Cancelling the call closes the connection.
+    /// Canceling the call closes the connection.
     pub async fn serve<S>(&self, mut stream: S, backend: Arc<dyn Backend>, slot: &Slot)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -256,7 +256,7 @@ impl Server {
 /// Discards input until the client closes the connection. Closing it with unread input would reset it, and a client that sends its
 /// whole body before it reads would never see the response.
 async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
-    // Errors mean that the client is gone.
+    // An error means that the client has disconnected.
     let _ = stream.shutdown().await;
     let _ = tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await;
 }
@@ -292,7 +292,7 @@ fn routes() -> Router {
             )
         })
         .layer(middleware::from_fn(guard));
-    // Load balancers may name no host, or any.
+    // Health checks bypass the guard, because load balancers may send any `Host` or none.
     health::routes().merge(app)
 }
 
@@ -311,7 +311,7 @@ async fn track(Extension(site): Extension<Site>, request: Request, next: Next) -
     })
 }
 
-/// Refuses requests from other web sites, and tells browsers to run and load nothing else than the page. Holds the budget
+/// Rejects cross-site requests, and adds security headers that confine browsers to the web UI's own resources. Holds the budget
 /// that a request's body reserves until its handler has finished.
 async fn guard(Extension(site): Extension<Site>, mut request: Request, next: Next) -> Response {
     let reserved = Reserved::default();

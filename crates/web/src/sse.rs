@@ -14,7 +14,7 @@ const MEDIA_TYPE: &str = "text/event-stream";
 /// Header that keeps nginx from buffering a response.
 pub(crate) const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 
-/// Longest silence on a stream. Proxies commonly close a connection after 30 to 60 s without data.
+/// The longest idle time on a stream. Proxies commonly close a connection after 30 to 60 s without data.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Returns a response that streams `events`, and a comment whenever they pause.
@@ -27,7 +27,7 @@ pub(crate) fn response(events: impl Stream<Item = Bytes> + Send + 'static) -> Re
     ([(header::CONTENT_TYPE.as_str(), MEDIA_TYPE), UNBUFFERED], Body::from_stream(frames)).into_response()
 }
 
-/// Encodes an event. JSON has no line breaks, which would end the data.
+/// Encodes an event. Compact JSON has no line breaks, which would terminate the `data` field.
 pub(crate) fn frame(event: &str, id: Option<&str>, data: &impl Serialize) -> Bytes {
     let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
     format!("event: {event}\n{id}data: {}\n\n", view::json(data)).into()

@@ -1,4 +1,4 @@
-//! The translation of requests, with a node that writes down what it is asked.
+//! Tests how HTTP requests are translated into API calls, with a mock node that records them.
 
 mod bodies;
 mod connections;
@@ -25,12 +25,12 @@ const TASK: &str = "0123456789abcdef0123456789abcdef";
 type Asked = Arc<Mutex<Vec<ApiRequest>>>;
 type OutputOverride = Arc<dyn Fn() -> Option<Result<OutputChunk, ApiError>> + Send + Sync>;
 
-/// A node that knows one task, whose output is `a`, `b`, `c`, each on a line.
+/// A mock node with one finished task, whose output is the lines `a`, `b` and `c`.
 #[derive(Clone, Default)]
 struct Node {
     asked: Asked,
     encrypted: bool,
-    /// Replaces the responses to reads of output while it returns one.
+    /// Overrides the response to each read of output for which it returns `Some`.
     output: Option<OutputOverride>,
 }
 
@@ -127,7 +127,7 @@ impl Backend for Node {
             let output = output.as_ref().filter(|_| matches!(request, ApiRequest::Output { .. }));
             let output = output.and_then(|output| output()).map(ApiResponse::Output);
             Box::pin(async move {
-                // What waits for changes waits for ever.
+                // A long poll for changes never completes.
                 let waits = matches!(&request, ApiRequest::Changes { patience_ms: 1.., .. });
                 let changes = matches!(&request, ApiRequest::Changes { .. });
                 let response = (!changes).then(|| output.unwrap_or_else(|| answer(&request)));
@@ -163,7 +163,7 @@ impl Backend for Node {
     }
 }
 
-/// The server with its connections, which end with it.
+/// A test server with its node and connections.
 struct Scene {
     node: Node,
     server: Server,
@@ -193,7 +193,7 @@ impl Scene {
         client
     }
 
-    /// Sends a request, whose headers say where it goes and that the connection ends with it.
+    /// Sends a request with the headers `Host: localhost` and `Connection: close`.
     async fn send(&self, head: &str, body: &str) -> DuplexStream {
         self.send_part(head, body.len(), body).await
     }
@@ -210,7 +210,7 @@ impl Scene {
         client
     }
 
-    /// Returns the status, the headers and the body of an answer.
+    /// Sends a request, and returns the status, the headers and the body of the response.
     async fn ask(&self, head: &str, body: &str) -> (u16, String, String) {
         let mut answer = Vec::new();
         let mut client = self.send(head, body).await;
@@ -329,7 +329,7 @@ async fn requests_become_calls() {
     }
 }
 
-/// Returns true if all that `part` says is in `whole`.
+/// Returns true if `whole` contains every field of `part`, recursively.
 fn contains(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
@@ -444,7 +444,7 @@ async fn output_is_text_and_ends() {
     }
 }
 
-/// Reads until the client has got `text`.
+/// Reads until the client has received `text`.
 async fn hear(client: &mut DuplexStream, text: &str) -> String {
     let mut heard = String::new();
     let read = async {

@@ -1,4 +1,4 @@
-//! The sender of a request, and what it may do.
+//! Authenticates the caller of a request, and makes API calls with its rights.
 
 use std::time::{Duration, Instant};
 
@@ -21,15 +21,15 @@ use crate::server::Site;
 /// Cookie in which a browser keeps its bearer token after a login.
 pub(crate) const COOKIE: &str = "taskd-token";
 
-/// The sender of a request: whoever has its bearer token, otherwise whoever has opened the connection.
+/// The caller of a request, identified by its bearer token or else by the user that opened the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Visitor(pub(crate) Session);
 
 impl Visitor {
-    /// Checks that the visitor may look. Calls of the API check more than that by themselves.
+    /// Checks that the caller has at least the reader role. API calls perform their own, more specific checks.
     ///
     /// # Errors
-    /// The access rules deny it.
+    /// The access rules deny the caller.
     pub(crate) fn may_look(&self) -> Answer<()> {
         if self.0.role >= Role::Reader {
             return Ok(());
@@ -43,10 +43,10 @@ impl Visitor {
 }
 
 impl Visitor {
-    /// Makes a call of the API, and waits for the answer for at most `within`.
+    /// Makes an API call with the timeout `within`.
     ///
     /// # Errors
-    /// The node refuses the call, or the answer does not come in time.
+    /// The node rejects the call, or the call times out.
     pub(crate) async fn ask<T, F>(
         &self,
         within: Duration,
@@ -57,7 +57,7 @@ impl Visitor {
     {
         let mut context = tarpc::context::current();
         context.deadline = Instant::now() + within;
-        // In this process, nobody else ends a call that hangs.
+        // An in-process call has no transport that would enforce the deadline.
         let answer = tokio::time::timeout(within, call(self.0.api.clone(), context)).await;
         Ok(answer.unwrap_or(Err(RpcError::DeadlineExceeded))??)
     }
@@ -67,7 +67,7 @@ impl FromRequestParts<()> for Visitor {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, (): &()) -> Answer<Self> {
-        // Kept with the request, because reading the body needs the caller too.
+        // The caller is cached in the request, because the body extractor needs it too.
         if let Some(known) = parts.extensions.get::<Self>() {
             return Ok(known.clone());
         }
@@ -81,7 +81,8 @@ impl FromRequestParts<()> for Visitor {
     }
 }
 
-/// Returns the token of a request. Other schemes than `Bearer` are for proxies, and say nothing here.
+/// Returns the bearer token of a request, from its header or cookie. Other authorization schemes are meant for proxies, and are
+/// ignored.
 fn token(headers: &HeaderMap) -> Option<String> {
     let bearer = headers.typed_get::<Authorization<Bearer>>().map(|bearer| bearer.token().trim().to_owned());
     bearer.or_else(|| {

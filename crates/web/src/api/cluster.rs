@@ -1,4 +1,4 @@
-//! `/v1/status` and `/v1/cluster`: who leads, and orders for the whole cluster.
+//! `/v1/status` and `/v1/cluster`: the cluster status and cluster-wide commands.
 
 use axum::Router;
 use axum::routing::{get, post};

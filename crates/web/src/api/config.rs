@@ -78,7 +78,7 @@ async fn apply(
     Text(text): Text,
 ) -> Answer<Shown> {
     if text.trim().is_empty() {
-        // A forgotten file would take every address away.
+        // An empty body is probably a mistake, and would remove every virtual IP.
         let detail =
             "the request body is empty: send the configuration as the body (curl --data-binary @FILE)";
         return Err(Problem::invalid(detail));
@@ -90,7 +90,7 @@ async fn apply(
     Ok(Shown::new(&applied))
 }
 
-/// Returns the revision that an `ETag` names; none for `*`, which every revision matches.
+/// Parses the revision in an `ETag`. Returns `None` for `*`, which matches every revision.
 fn revision(tag: &str) -> Answer<Option<u64>> {
     let number = tag.trim().trim_start_matches("W/").trim_matches('"');
     if number == "*" {

@@ -71,7 +71,7 @@ struct WireOutcome {
     step: Option<String>,
 }
 
-/// Replaces the `decision` of each end with its parsed form, and discards any parsed form that the worker has sent.
+/// Replaces the `decision` of each finished attempt with its parsed form, and discards any parsed form that the worker has sent.
 pub(super) fn parse_all(ends: &mut [WorkerEnd]) {
     for end in ends {
         let parsed = end.decision.take().map(|json| parse_decision(&json.0));

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::problem::Problem;
 
-/// Variable with which the test writes the document instead of comparing it.
+/// The environment variable that makes the test write the document instead of comparing it.
 const WRITE: &str = "TASKD_WRITE_DOCS";
 
 #[derive(OpenApi)]
@@ -90,7 +90,7 @@ const WRITE: &str = "TASKD_WRITE_DOCS";
 )]
 struct Document;
 
-/// Errors, and whether only calls with a body can answer with them.
+/// The error responses: status, description, and whether only requests with a body can cause the error.
 const PROBLEMS: [(StatusCode, &str, bool); 13] = [
     (StatusCode::BAD_REQUEST, "The request is malformed or invalid", false),
     (StatusCode::UNAUTHORIZED, "The token is invalid", false),
@@ -111,12 +111,12 @@ const PROBLEMS: [(StatusCode, &str, bool); 13] = [
     (StatusCode::GATEWAY_TIMEOUT, "The request timed out and may have been executed", false),
 ];
 
-/// Returns the document as it is committed.
+/// Generates the document in the form in which it is committed.
 fn document() -> Value {
     let mut document = serde_json::to_value(Document::openapi()).expect("it is JSON");
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     document["components"]["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
-    // Whoever opens a connection on the node's own machine is known without a token.
+    // A token is optional, because local callers are identified by their connection.
     document["security"] = json!([{}, { "token": [] }]);
     let schemas = document["components"]["schemas"].as_object_mut().expect("schemas");
     inputs(schemas);
@@ -154,7 +154,7 @@ fn document() -> Value {
     document
 }
 
-/// Adds what is true for every call: its errors, and a name of its own.
+/// Adds the parts that every operation has: error responses, a tag and a unique operation ID.
 fn complete(path: &str, operation: &mut Value) {
     let group = path.split('/').nth(2).unwrap_or_default().to_owned();
     let name = operation["operationId"].as_str().unwrap_or_default();
@@ -221,7 +221,7 @@ fn inputs(schemas: &mut Map<String, Value>) {
     schemas.insert("Answers".to_owned(), json!({ "anyOf": answers }));
 }
 
-/// Returns the pages beside the API.
+/// Returns the paths outside `/v1`: health checks, metrics and this document.
 fn open_to_all() -> Map<String, Value> {
     let text = |description: &str| json!({ "description": description, "content": { "text/plain": { "schema": { "type": "string" } } } });
     let misdirected = json!({ "$ref": "#/components/responses/421" });
@@ -260,7 +260,7 @@ fn open_to_all() -> Map<String, Value> {
     .collect()
 }
 
-/// Removes the links of Rust's documentation from descriptions.
+/// Replaces rustdoc links in descriptions with their labels.
 fn unlink(value: &mut Value) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(unlink),
@@ -278,7 +278,7 @@ fn unlink(value: &mut Value) {
                 };
             }
             plain.push_str(rest);
-            // Patterns have brackets, too.
+            // Regular expressions also contain brackets, and must not change.
             if !text.starts_with('^') {
                 *text = plain;
             }

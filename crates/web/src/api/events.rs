@@ -1,4 +1,4 @@
-//! `/v1/events`: what happens, as it happens.
+//! `/v1/events`: the live event stream.
 
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;

@@ -110,7 +110,7 @@ fn param(value: Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text),
         Value::Bool(flag) => Ok(flag.to_string()),
-        // Parsing has rounded such a number.
+        // A number this large may have been rounded during parsing.
         Value::Number(number) if number.is_f64() && number.as_f64().is_some_and(|it| it.abs() >= 9e15) => {
             Err("the number is too large: send it as a string")
         }

@@ -1,4 +1,4 @@
-//! `/v1/me`, and how a browser keeps a token.
+//! `/v1/me`, `/v1/login` and `/v1/logout`: the caller's identity and the browser's token cookie.
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -63,7 +63,7 @@ struct Me {
 async fn me(visitor: Visitor) -> Shown {
     let cluster = match visitor.may_look() {
         Ok(()) => visitor.ask(READ_WITHIN, rpc!(status())).await.ok().and_then(|status| status.cluster),
-        // The audit log would have a refusal for everybody who only wants to know.
+        // Skip the call, which would add a denied request to the audit log for a mere identity query.
         Err(_) => None,
     };
     let session = visitor.0;
@@ -126,8 +126,8 @@ async fn logout(
     cookie(&format!("{COOKIE}=; Max-Age=0"), is_https(&site, &headers))
 }
 
-/// Returns true if the client uses HTTPS, to this node or to a proxy in front of it. The headers need no trust: a false one only
-/// restricts the sender's own cookie.
+/// Returns true if the client uses HTTPS, to this node or to a proxy in front of it. The headers need not be trusted, because a
+/// forged one only restricts the sender's own cookie.
 fn is_https(site: &Site, headers: &HeaderMap) -> bool {
     let begins = |name: &str, prefix: &[u8]| {
         headers.get(name).is_some_and(|value| value.as_bytes().starts_with(prefix))
@@ -135,8 +135,8 @@ fn is_https(site: &Site, headers: &HeaderMap) -> bool {
     site.backend.is_encrypted() || begins("origin", b"https://") || begins("x-forwarded-proto", b"https")
 }
 
-/// Sets a cookie. Without a path, it is for everything beside the URL that sets it, and so for all calls of the API, whatever path a
-/// proxy has put in front of them.
+/// Sets a cookie. Without a `Path` attribute, it applies to the directory of the URL that sets it, and therefore to the whole
+/// API, whatever prefix a proxy adds.
 fn cookie(pair: &str, is_https: bool) -> Answer<Response> {
     // Without the attribute, a browser also sends the token over plain HTTP, to any port of the host.
     let secure = if is_https { "; Secure" } else { "" };

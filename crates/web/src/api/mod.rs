@@ -1,4 +1,4 @@
-//! The calls of the API below `/v1`: each handler translates a request into a call of [`proto::api::Api`], and the answer into the
+//! The endpoints under `/v1`. Each handler translates a request into a call of [`proto::api::Api`], and the response into the
 //! JSON that `taskd … -o json` prints.
 
 mod audit;
@@ -33,12 +33,12 @@ use serde_json::Value;
 
 pub(crate) use self::workers::long_poll_routes;
 
-/// Time for an answer to a question.
+/// The timeout for a read-only call.
 const READ_WITHIN: Duration = Duration::from_secs(10);
-/// Time for an order to be executed. Longer than a cluster needs for its next leader.
+/// The timeout for a call that changes state. It is longer than a failover takes.
 const WRITE_WITHIN: Duration = Duration::from_secs(20);
 
-/// The description of all calls, which a test compares with them.
+/// The OpenAPI document. A test checks that it matches the handlers.
 const DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
 
 pub(crate) fn routes() -> Router {
@@ -61,13 +61,13 @@ pub(crate) fn routes() -> Router {
         .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)))
 }
 
-/// Keeps browsers from showing old answers.
+/// Prevents browsers from caching responses.
 async fn uncached(mut response: Response) -> Response {
     response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
-/// An answer in its JSON form.
+/// A response in its stable JSON representation.
 #[derive(Clone, Debug)]
 struct Shown(Value);
 

@@ -1,4 +1,4 @@
-//! `/v1/tasks/ID/output`: what an attempt has written, as it is written.
+//! `/v1/tasks/ID/output`: streams the output of an attempt.
 
 mod events;
 mod reader;
@@ -85,7 +85,7 @@ async fn read(
     reader.seek(offset, tail).await?;
     let (attempt, offset) = (reader.attempt(), reader.offset());
     let position = [("taskd-attempt", attempt.to_string()), ("taskd-offset", offset.to_string())];
-    // What is there already is sent to its end.
+    // Without `follow`, the response is finite, so a shutdown does not interrupt it.
     let ending = if follow { site.ending } else { CancellationToken::new() };
     let chunks = stream::unfold((reader, place, ending), |(mut reader, place, ending)| async move {
         let chunk = reader.next(&ending).await?.map(|bytes| (bytes, reader.offset()));

@@ -17,7 +17,8 @@ use task_spec::{Document, released};
 use crate::problem::{Answer, Problem};
 use crate::read::{field_names, read, read_fields};
 
-/// Upper bound on the abilities that a command can need. The leader derives the list from the payload, whatever a client sends.
+/// The maximum number of capabilities that a command can require. The leader derives the list from the payload, whatever a client
+/// sends.
 const ABILITIES_MAX: usize = Ability::ALL.len() + secret::COUNT_MAX;
 
 /// A task within the limits, or the reason why it is rejected. A rejected task is dropped immediately, so the limits also bound
@@ -101,7 +102,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
     Ok(Tasks::Several(Graph { items, rejected }))
 }
 
-/// Reads one task. Its id and its idempotency key may be in the JSON, or come from the request.
+/// Reads one task. Its ID and its idempotency key may be in the JSON, or come from the request's path and headers.
 pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
     let Entry { after, mut submission, .. } = entry(json, id, |_| key)?;
     graph::add_by_id(&mut submission.spec, after).map_err(Problem::invalid)?;
@@ -249,7 +250,7 @@ mod tests {
         for payload in [json!({ "ms": 5 }), json!("{\"ms\":5}"), json!(b"{\"ms\":5}")] {
             assert_eq!(spec(json!({ "kind": "sleep", "payload": payload })).unwrap().payload, b"{\"ms\":5}");
         }
-        // What `GET /v1/tasks/ID` shows can be submitted again.
+        // The response of `GET /v1/tasks/ID` can be submitted again.
         assert_eq!(spec(view::json(&short)), Ok(short));
         for (wrong, expected) in [
             (json!({}), "missing command"),

@@ -1,4 +1,4 @@
-//! `/v1/schedules`: tasks that repeat.
+//! `/v1/schedules`: cron schedules and their backfills.
 
 use axum::Router;
 use axum::routing::{get, post};
@@ -51,7 +51,7 @@ struct Schedules {
 async fn list(visitor: Visitor, Asked(query): Asked<Query>) -> Answer<Shown> {
     let first = query.cursor.is_none();
     let page = visitor.ask(READ_WITHIN, rpc!(schedules(query.cursor))).await?;
-    // Only the first page tells whether it has all.
+    // Only the first page can be compared with the total to detect that it is also the last.
     let complete = first && page.schedules.len() as u64 >= page.total;
     let next = page.schedules.last().filter(|_| !complete).map(|last| last.name.clone());
     Ok(Shown::new(&Schedules { schedules: page.schedules, next }))

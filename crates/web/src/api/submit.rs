@@ -1,4 +1,4 @@
-//! Submissions: tasks as people write them with `curl`.
+//! Task submission: `POST /v1/tasks` and `PUT /v1/tasks/ID`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

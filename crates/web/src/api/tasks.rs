@@ -1,4 +1,4 @@
-//! `/v1/tasks`: tasks one by one, and as lists.
+//! `/v1/tasks`: listing, inspecting and changing tasks.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Flag, Labels, Named, States};
 use crate::visitor::Visitor;
 
-/// Time for finding out who gave a task's orders, without which a timeline is of use too.
+/// The timeout for searching the audit log. A timeline is still useful without the callers.
 const CALLERS_WITHIN: Duration = Duration::from_secs(3);
-/// Time for an order about all tasks that match a filter.
+/// The timeout for a bulk operation.
 pub(super) const BULK_WITHIN: Duration = Duration::from_secs(55);
 
 pub(super) fn routes() -> Router {

@@ -1,4 +1,4 @@
-//! `/v1/vips`: which node holds which virtual IP.
+//! `/v1/vips`: virtual IP services and their holders.
 
 use axum::Router;
 use axum::routing::{get, post};

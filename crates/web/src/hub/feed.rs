@@ -1,4 +1,4 @@
-//! The newest events as the frames that are sent, once in memory for all listeners.
+//! A buffer of recent events as encoded frames, shared by all listeners.
 
 use std::collections::VecDeque;
 
@@ -8,53 +8,53 @@ use serde::Serialize;
 
 use crate::sse::frame;
 
-/// Number of changes that are kept for listeners that come back, or are slow.
+/// The number of changes that are retained for slow or reconnecting listeners.
 const CHANGES_MAX: usize = 1_024;
-/// Number of changes that a new listener begins with.
+/// The number of past changes that a new listener receives.
 const CHANGES_FIRST: u64 = 50;
 
-/// A listener has not taken its events for so long that they are gone.
+/// The error for a listener whose next events have already been evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooSlow;
 
-/// An event that was made ready for sending.
+/// An encoded event.
 #[derive(Clone, Debug)]
 struct Frame {
-    /// Id of the change; none for a reset.
+    /// The ID of the change, or `None` for a reset.
     id: Option<String>,
     text: Bytes,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
-    /// The newest status, and how many there were.
+    /// The latest status. `statuses` is its sequence number.
     status: Option<Bytes>,
     statuses: u64,
     /// The newest changes, oldest first.
     changes: VecDeque<Frame>,
-    /// Number of the first of them.
+    /// The sequence number of the first entry in `changes`.
     first: u64,
-    /// Id of the change before the first of them, if it is known.
+    /// The ID of the change that precedes the first entry, if it is known.
     before: Option<String>,
-    /// Id from which the next question goes on.
+    /// The cursor for the next request.
     next: Option<String>,
-    /// True if everything was read that had happened before the present listeners came.
+    /// Whether the feed has caught up since polling was last started.
     complete: bool,
 }
 
-/// Position of a listener.
+/// The position of a listener in the feed.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
-    /// Number of the last status that was sent.
+    /// The sequence number of the last status that was sent.
     status: u64,
     changes: From,
 }
 
 #[derive(Clone, Debug)]
 enum From {
-    /// Begins behind the change with this id, or with the newest ones.
+    /// Start after the change with this ID, or with the most recent changes if there is none.
     Id(Option<String>),
-    /// Goes on with the change of this number.
+    /// Continue at this sequence number.
     Number(u64),
 }
 
@@ -65,12 +65,12 @@ impl Place {
 }
 
 impl Feed {
-    /// Prepares for the first listener after a silence. What happened since will be read, and the old status is not shown.
+    /// Prepares for the first listener after an idle period: discards the stale status, and marks the feed as not caught up.
     pub(super) fn begin(&mut self) {
         (self.status, self.complete) = (None, false);
     }
 
-    /// Returns the id behind which changes are wanted, and whether older ones are still being read.
+    /// Returns the cursor for the next request, and whether the feed is still catching up.
     pub(super) fn wanted(&self) -> (Option<String>, bool) {
         (self.next.clone(), !self.complete)
     }
@@ -80,7 +80,7 @@ impl Feed {
         self.statuses += 1;
     }
 
-    /// Adds what a question has brought. An answer without changes says that there are no older ones to read.
+    /// Adds the changes in a response. An empty response means that the feed has caught up.
     pub(super) fn add(&mut self, answer: Changes) {
         let Changes { changes, next, reset } = answer;
         self.complete |= changes.is_empty();
@@ -107,7 +107,7 @@ impl Feed {
         self.changes.push_back(frame);
     }
 
-    /// Returns the events that a listener has not seen, and moves it behind them.
+    /// Returns the events that a listener has not received yet, and advances its position.
     pub(super) fn take(&self, place: &mut Place) -> Result<Bytes, TooSlow> {
         let mut events = Vec::new();
         if let Some(status) = self.status.as_ref().filter(|_| place.status != self.statuses) {
@@ -117,7 +117,7 @@ impl Feed {
         let end = self.first + self.changes.len() as u64;
         let from = match &place.changes {
             From::Number(number) => *number,
-            // Only then is it known whether something was missed.
+            // A gap can be detected only after the feed has caught up.
             From::Id(_) if !self.complete => return Ok(events.into()),
             From::Id(after) => match after.as_ref().map(|after| self.behind(after)) {
                 Some(Some(number)) => number,
@@ -138,7 +138,7 @@ impl Feed {
         Ok(events.into())
     }
 
-    /// Returns the number of the change behind the one with this id. None if it is not known any more.
+    /// Returns the sequence number that follows the change with this ID, or `None` if the ID is unknown or was evicted.
     fn behind(&self, id: &str) -> Option<u64> {
         if self.before.as_deref() == Some(id) {
             return Some(self.first);
@@ -168,7 +168,7 @@ mod tests {
         Changes { changes: numbers.map(change).collect(), next, reset }
     }
 
-    /// Ids of the events that a listener gets; `reset` and `status` for the others.
+    /// Returns the IDs of the changes that a listener receives, and `reset` or `status` for other events.
     fn told(feed: &Feed, place: &mut Place) -> Vec<String> {
         let text = String::from_utf8(feed.take(place).expect("fast enough").to_vec()).unwrap();
         let events = text.split("\n\n").filter(|event| !event.is_empty());
@@ -203,7 +203,7 @@ mod tests {
         feed.add(changes(1..3, true));
         assert_eq!(told(&feed, &mut new), ["reset", "7.1", "7.2"]);
         assert_eq!(told(&feed, &mut Place::new(None)), ["status", "7.1", "7.2"]);
-        // Memory is bounded: whoever does not read loses its stream.
+        // Memory is bounded, so a listener that does not read loses its stream.
         for start in 0..3 {
             feed.add(changes(3 + start * 500..503 + start * 500, false));
         }

@@ -1,11 +1,11 @@
-//! Events for everybody who listens to this node, for which the node asks only once.
+//! Distributes events to all listeners of this node, from a single poller.
 //!
 //! ```text
 //! changes, status ──► questions ──► feed (newest frames) ──► listener, listener, …
 //! ```
 //!
-//! The questions are a future that all listeners share: whichever of them is polled drives it, and it is dropped with the last one.
-//! So nothing is asked while nobody listens, and no task needs an owner.
+//! The poller, `questions`, is a future that all listeners share: any of them drives it, and it is dropped with the last one. The
+//! node therefore sends no requests while it has no listeners, and no background task is needed.
 
 mod feed;
 mod questions;
@@ -24,14 +24,14 @@ use tokio::time::Instant;
 use self::feed::{Feed, Place};
 use crate::visitor::Visitor;
 
-/// Interval at which a listener's right to look is checked again.
+/// The interval at which a listener's read access is checked again.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Time for that check, which the node answers itself.
+/// The timeout for that check, which the node handles locally.
 const LOOK_WITHIN: Duration = Duration::from_secs(5);
 
 type Questions = BoxFuture<'static, ()>;
 
-/// The events of a node. Cheap to clone.
+/// The event distributor of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hub(Arc<Inner>);
 
@@ -44,7 +44,7 @@ struct Inner {
 }
 
 impl Hub {
-    /// Begins to listen behind the change with the id `after`, or with the newest changes.
+    /// Creates a listener that starts after the change with the ID `after`, or with the most recent changes.
     pub(crate) fn listen(&self, visitor: Visitor, after: Option<String>) -> Listener {
         let news = self.0.news.subscribe();
         let mut current = self.0.questions.lock();
@@ -71,7 +71,7 @@ impl Inner {
     }
 }
 
-/// One client that listens.
+/// The subscription of one client.
 #[derive(Debug)]
 pub(crate) struct Listener {
     hub: Arc<Inner>,
@@ -83,7 +83,7 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Returns the next events. None if the client is too slow, or may not look any more.
+    /// Returns the next events, or `None` if the client is too slow or has lost its read access.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if self.looked_at.elapsed() >= LOOK_AGAIN {
@@ -101,7 +101,7 @@ impl Listener {
             }
             tokio::select! {
                 () = &mut self.questions => return None,
-                // The sender lives in the hub.
+                // This cannot fail, because the hub owns the sender.
                 _ = self.news.changed() => {}
                 () = tokio::time::sleep_until(self.looked_at + LOOK_AGAIN) => {}
             }

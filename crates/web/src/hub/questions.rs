@@ -1,4 +1,4 @@
-//! What the node asks while somebody listens.
+//! Polls for changes and for the cluster status while there are listeners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +12,21 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Inner;
 use crate::visitor::Visitor;
 
-/// Time for which the leader may wait for the next change before it answers.
+/// The longest time that the leader waits for a change before it responds.
 const PATIENCE: Duration = Duration::from_secs(25);
-/// Time for an answer, in addition.
+/// The timeout for a response, in addition to any wait.
 const WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a question that failed.
+/// The delay after a failed request.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// Shortest time between two questions for the status.
+/// The minimum interval between status requests.
 const STATUS_PACE: Duration = Duration::from_secs(1);
-/// Time between two questions for the status while all is well and nothing happens.
+/// The interval between status requests while the cluster is healthy and has no changes.
 const STATUS_IDLE: Duration = Duration::from_millis(4_500);
-/// Longest time between two events.
+/// The maximum interval between status events.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Asks for changes and for the status, in the name of the first listener: everybody who may look sees the same. Ends when that
-/// listener may not look any more; the others then come back, and one of them is the first.
+/// Polls for changes and for the status with the rights of the first listener, since all readers see the same events. Returns
+/// when that listener loses its read access; the others then reconnect, and one of them restarts the polling.
 pub(super) async fn ask(hub: Arc<Inner>, visitor: Visitor) {
     let happened = Notify::new();
     tokio::select! {
@@ -35,7 +35,7 @@ pub(super) async fn ask(hub: Arc<Inner>, visitor: Visitor) {
     }
 }
 
-/// Reads changes as they happen.
+/// Long-polls for changes, and adds them to the feed.
 async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     loop {
         let (after, behind) = hub.feed.lock().wanted();
@@ -51,7 +51,7 @@ async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
             }
             Err(problem) if problem.is_forbidden() => return,
             Err(_) => {
-                // Probably the leader is gone.
+                // The leader has probably failed, so refresh the status.
                 happened.notify_one();
                 sleep(AFTER_FAILURE).await;
             }
@@ -59,7 +59,7 @@ async fn follow(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     }
 }
 
-/// Reads the status when something has happened, and from time to time.
+/// Reads the status after each change, and periodically.
 async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     let mut told: Option<(Value, Instant)> = None;
     loop {
@@ -89,7 +89,7 @@ async fn watch(hub: &Inner, visitor: &Visitor, happened: &Notify) {
     }
 }
 
-/// Returns what a status says beside times: two are equal if only clocks went on between them.
+/// Returns the status without its times, so that the mere passage of time does not count as a change.
 fn timeless(status: &ClusterStatus) -> Value {
     let mut value = view::json(status);
     remove_times(&mut value);
@@ -103,7 +103,7 @@ fn remove_times(value: &mut Value) {
             fields.values_mut().for_each(remove_times);
         }
         Value::Array(items) => items.iter_mut().for_each(remove_times),
-        // Sentences contain times; numbers that matter have fields of their own.
+        // Messages contain times. The numbers that matter also have their own fields.
         Value::String(text) if text.contains(' ') => {
             text.retain(|letter| !letter.is_ascii_digit() && letter != '.')
         }

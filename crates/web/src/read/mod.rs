@@ -1,5 +1,5 @@
-//! What a request says in its path, its query and its body. Whatever cannot be read is answered with a sentence that names the
-//! place and the remedy, and nothing is ignored silently.
+//! Extractors for a request's path, query and body. Invalid input causes an error with its location and a hint, and nothing is
+//! silently ignored.
 
 mod body;
 mod routes;
@@ -20,10 +20,10 @@ pub(crate) use self::strict::{field_names, read, read_fields};
 pub(crate) use self::values::{Flag, Labels, States};
 use crate::problem::{Answer, Problem};
 
-/// Where a client finds the names of all fields.
+/// The hint that follows an unknown field.
 const DOCUMENT: &str = "see /openapi.json for the valid fields";
 
-/// The part of a path that names what the request is about.
+/// The parsed path parameter that identifies a request's object.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Named<T>(pub(crate) T);
 
@@ -38,7 +38,7 @@ impl<T: FromStr<Err: Display>> FromRequestParts<()> for Named<T> {
     }
 }
 
-/// The query of a URL. `T` has to deny unknown fields.
+/// The parsed query string. `T` must deny unknown fields.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked<T>(pub(crate) T);
 

@@ -5,7 +5,7 @@ use crate::backend::Right;
 /// Upper bound on a body that needs no authorization, in bytes. A token has about 50.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
-/// Upper bound on the options of a command, in bytes. The longest is a reason that people read.
+/// Upper bound on the options of a command, in bytes. The longest is a free-text reason.
 const OPTIONS_BYTES_MAX: usize = 64 << 10;
 
 /// Upper bound on a schedule or the cluster's configuration, in bytes. Above what the API accepts of either, so that the API's own
@@ -18,7 +18,7 @@ const SYNC_BYTES_MAX: usize = 6 << 20;
 /// The conditions under which the body of a request is read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route<'a> {
-    /// The RPC that the request becomes, and the right that it needs; none if anyone may send the request.
+    /// The RPC that the request becomes and the right that it needs, or `None` if anyone may send the request.
     pub(super) call: Option<(&'static str, Right)>,
     /// The task, job, schedule, node or service in the path.
     pub(super) object: Option<&'a str>,
@@ -27,7 +27,7 @@ pub(super) struct Route<'a> {
 }
 
 impl<'a> Route<'a> {
-    /// Returns the conditions for `path`. A route that is not listed is for operators.
+    /// Returns the conditions for `path`. An unlisted route requires the operator role.
     pub(super) fn of(path: &'a str) -> Self {
         let segments: Vec<_> = path.split('/').skip(2).take(3).collect();
         let (call, right, object, bytes_max) = match *segments.as_slice() {

@@ -1,7 +1,7 @@
-//! Reads JSON into types that would ignore fields that they do not know, and refuses those fields.
+//! A JSON deserializer that rejects unknown fields, even for types that would ignore them.
 //!
-//! The types of the wire format ignore them on purpose, because a newer node may have sent them. A person who has misspelled a
-//! field wants to know.
+//! The wire format's types ignore them deliberately, because a newer node may have sent them. In user input, they are usually
+//! misspellings.
 
 use std::marker::PhantomData;
 
@@ -17,18 +17,18 @@ use crate::problem::{Answer, Problem};
 /// Upper bound on the nesting of lists and objects. Each level scans its text again. The deepest type has 5.
 const DEPTH_MAX: usize = 16;
 
-/// Converts a client's JSON.
+/// Deserializes a client's JSON.
 ///
 /// # Errors
-/// A value has the wrong type, or a field is unknown or missing. The error names its place.
+/// A value has the wrong type, or a field is unknown or missing. The error includes its path.
 pub(crate) fn read<T: DeserializeOwned>(json: &RawValue) -> Answer<T> {
     convert(Json::Text(json))
 }
 
-/// Converts the fields of an object like [`read`].
+/// Deserializes the fields of an object like [`read`].
 ///
 /// # Errors
-/// A value has the wrong type, or a field is unknown or missing. The error names its place.
+/// A value has the wrong type, or a field is unknown or missing. The error includes its path.
 pub(crate) fn read_fields<T: DeserializeOwned>(fields: Fields<'_>) -> Answer<T> {
     convert(Json::Object(fields))
 }
@@ -41,13 +41,13 @@ fn convert<T: DeserializeOwned>(json: Json<'_>) -> Answer<T> {
     })
 }
 
-/// JSON whose objects may only have the fields that their types know.
+/// A deserializer that rejects unknown struct fields.
 struct Strict<'a> {
     json: Json<'a>,
     depth: usize,
 }
 
-/// A value, which is split only when its type asks for it.
+/// A JSON value that is split into its fields only on demand.
 enum Json<'a> {
     Text(&'a RawValue),
     Object(Fields<'a>),
@@ -111,7 +111,7 @@ impl<'de> Deserializer<'de> for Strict<'_> {
     ) -> Result<V::Value, Error> {
         let opened = self.open()?;
         match &opened.json {
-            // Elsewhere, a list would do, with the fields in their order.
+            // By default, serde would accept an array of the fields in declaration order.
             Json::Text(text) if is_list(text) => {
                 return Err(Error::custom("expected an object, found an array"));
             }
@@ -175,12 +175,12 @@ fn entries<'de>(
 /// Returns the names of the fields that a struct is read from.
 pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &'static [&'static str] = &[];
-    // It only asks for the names, and gets no value.
+    // This always fails, after it has captured the names.
     let _ = T::deserialize(Names(&mut names, PhantomData));
     names
 }
 
-/// Takes the names of the fields that a type asks for, and gives nothing.
+/// A deserializer that captures a struct's field names and then fails.
 struct Names<'a>(&'a mut &'static [&'static str], PhantomData<Error>);
 
 impl<'de> Deserializer<'de> for Names<'_> {

@@ -1,4 +1,4 @@
-//! Values of a query as people write them.
+//! Parsers for query parameter values.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
-/// A condition that holds or not: `follow=1`, `follow=true`, or `follow` alone. In a JSON body, it can also be a boolean.
+/// A boolean parameter: `follow=1`, `follow=true`, or just `follow`. In a JSON body, it can also be a boolean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Flag(pub(crate) bool);
 

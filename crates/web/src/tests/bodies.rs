@@ -102,7 +102,7 @@ async fn a_task_beyond_a_limit_is_rejected_in_its_position() {
     assert!(status == 200 && contains(&serde_json::from_str(&text).unwrap(), &expected), "{text}");
     assert!(contains(&scene.last(), &json!({ "Submit": { "tasks": [{ "id": TASK }] } })));
 
-    // The leader rejects a small task, and counts that.
+    // A small invalid task is left to the leader, which counts the rejection.
     scene.ask(&head("POST /v1/tasks", "submitter"), r#"{"kind":"noop","priority":500}"#).await;
     assert!(contains(&scene.last(), &json!({ "Submit": { "tasks": [{ "spec": { "priority": 500 } }] } })));
 }

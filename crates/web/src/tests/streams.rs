@@ -69,7 +69,8 @@ async fn an_overloaded_runner_causes_429() {
 #[tokio::test(start_paused = true)]
 async fn temporary_overload_neither_rejects_nor_truncates_output() {
     for query in ["", "?follow=1"] {
-        // Briefly before the response begins, then for longer than a finished attempt's output is awaited.
+        // The node is overloaded briefly before the response starts, and then for longer than a finished attempt's output is
+        // awaited.
         let scene = overloaded(|read| read < 2 || (3..60).contains(&read));
         let mut client = scene.send(&format!("GET /v1/tasks/{TASK}/output{query}"), "").await;
         let mut response = String::new();

@@ -48,7 +48,7 @@ fn pascal_case(tag: &str) -> String {
     tag.split(['_', '-']).map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }
 
-/// Returns the places in `schema` that generators do not handle.
+/// Describes each construct in `schema` that generators do not support.
 fn unsupported(schema: &Value, place: &str) -> Vec<String> {
     let mut found = Vec::new();
     let variants = ["oneOf", "anyOf"].into_iter().filter_map(|key| schema[key].as_array()).flatten();

@@ -45,7 +45,7 @@ pub(super) fn encode(
         let event = output(&pending, end.saturating_sub(partial.len() as u64));
         Some((event, Some((chunks, partial, end))))
     });
-    // An empty first event gives the client a position even if the task stays silent.
+    // An empty first event gives the client a position even if the task produces no output.
     stream::iter([output(&[], offset)]).chain(rest)
 }
 

@@ -1,4 +1,4 @@
-//! Reads the output of one attempt piece by piece.
+//! Reads the output of one attempt in chunks.
 
 use std::io;
 use std::time::Duration;
@@ -15,51 +15,51 @@ use super::super::{READ_WITHIN, tasks};
 use crate::problem::Answer;
 use crate::visitor::Visitor;
 
-/// Output that is in memory for one reader, in bytes.
+/// The size of a chunk in bytes, which bounds the memory of one reader.
 const CHUNK_BYTES: u32 = 256 * 1024;
-/// Output that is searched for the beginning of its last lines, in chunks.
+/// The maximum number of chunks that are searched for the start of the last lines.
 const TAIL_CHUNKS_MAX: usize = 4;
 /// Delays between requests for further output.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// The number of times that a read is repeated while the attempt's node is overloaded. The delays add up to about two seconds.
 const OVERLOAD_RETRIES_MAX: u32 = 6;
-/// Time without an answer after which a reader gives up. Long enough for several failovers.
+/// The time without a successful read after which a reader aborts. Long enough for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Time for the rest of the output of an attempt that has ended.
+/// The longest wait for the remaining output of a finished attempt.
 const REST_WITHIN: Duration = Duration::from_secs(5);
 
 /// The output of one attempt, and the position up to which it was read.
 #[derive(Debug)]
 pub(super) struct Reader {
     visitor: Visitor,
-    /// Whole id of the task.
+    /// The full task ID.
     id: String,
     attempt: u32,
     offset: u64,
     follow: bool,
-    /// True if the attempt exists. If not, the task waits for its start.
+    /// Whether the attempt's output exists. If not, the task is still waiting to start.
     begun: bool,
     complete: bool,
     polling: Backoff,
     failures: Failures,
-    /// The time of the last output, or of the last check whether a silent attempt has ended.
+    /// The time of the last output, or of the last check whether an idle attempt has finished.
     checked_at: Instant,
-    /// True if the attempt had ended at that time.
+    /// Whether the attempt had finished at `checked_at`.
     has_ended: bool,
 }
 
-/// What is known about the attempt after a failed read.
+/// The classification of a failed read.
 #[derive(Clone, Copy, Debug)]
 enum Failure {
-    /// The output was not found, and the attempt has ended or will never begin.
+    /// The output was not found, and the attempt has finished or will never start.
     Gone,
-    /// The output was not found, and the attempt waits for its start.
+    /// The output was not found, and the attempt has not started yet.
     Waiting,
-    /// Anything else, such as overload or a failover. It says nothing about the output, so it must not complete the response.
+    /// Any other error, such as overload or a failover. More output may exist, so this must not complete the response.
     Other,
 }
 
-/// What a reader does after a failed read.
+/// The action after a failed read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Retry,
@@ -79,9 +79,9 @@ impl Failures {
     /// Records a read that failed at the time `at`. `begun` is true if an earlier read succeeded.
     fn record(&mut self, failure: Failure, begun: bool, at: Instant) -> Step {
         match failure {
-            // The first of these reads may have preceded the end of the attempt, so it never completes the response.
+            // The first such read may have preceded the attempt's completion, so it never completes the response.
             Failure::Gone => match self.gone_since {
-                // What an attempt wrote before its node was lost may never come.
+                // The remaining output of an attempt whose node was lost may never arrive.
                 Some(since) if !begun || at.duration_since(since) >= REST_WITHIN => return Step::Complete,
                 Some(_) => {}
                 None => self.gone_since = Some(at),
@@ -94,10 +94,11 @@ impl Failures {
 }
 
 impl Reader {
-    /// Finds the attempt. The newest one of a task that has not started yet is its first, if the reader follows.
+    /// Opens the output of an attempt. Attempt 0 selects the latest one; with `follow`, that is the future first attempt of a
+    /// task that has not started.
     ///
     /// # Errors
-    /// There is no such task, or the caller may not read what it writes.
+    /// The task does not exist, or the caller may not read its output.
     pub(super) async fn open(visitor: Visitor, id: String, attempt: u32, follow: bool) -> Answer<Self> {
         let task = tasks::task(&visitor, id).await?;
         let attempt = if attempt == 0 { task.attempt_count.max(1) } else { attempt };
@@ -131,7 +132,7 @@ impl Reader {
         self.offset
     }
 
-    /// Goes to the byte at `offset`, or to the last lines if those begin later.
+    /// Seeks to `offset`, or to the start of the last `lines` lines if that is later.
     ///
     /// # Errors
     /// The output cannot be read.
@@ -143,11 +144,11 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the position at which the last `lines` begin, or that of the last [`TAIL_CHUNKS_MAX`] chunks if the lines are longer.
+    /// Returns the offset at which the last `lines` lines start, but searches only the last [`TAIL_CHUNKS_MAX`] chunks.
     async fn last_lines(&self, lines: u64) -> Answer<u64> {
         let size = u64::from(CHUNK_BYTES);
         let first = self.chunk(0, 1).await?.offset;
-        // The output's length is not known, so the last chunk is found by doubling steps, and then by halving them.
+        // The output's length is unknown, so find the last chunk by exponential search.
         let (mut last, mut step) = (first / size, 1);
         while self.stored((last + step) * size, 1).await?.is_some() {
             last += step;
@@ -201,8 +202,8 @@ impl Reader {
         }
     }
 
-    /// Returns true if an attempt that has ended has had no new output for [`REST_WITHIN`]. The archived output of a lost node
-    /// never becomes complete.
+    /// Returns true if a finished attempt has had no new output for [`REST_WITHIN`]. The archived output of a lost node never
+    /// becomes complete.
     async fn is_abandoned(&mut self) -> bool {
         if self.checked_at.elapsed() < REST_WITHIN {
             return false;
@@ -215,8 +216,8 @@ impl Reader {
         false
     }
 
-    /// Returns the next piece. None if the attempt has ended, or if there is nothing further and the reader does not follow. An error
-    /// breaks the answer off, by which the client sees that it is not complete.
+    /// Returns the next chunk, or `None` when the output is complete or, without `follow`, exhausted. An error aborts the
+    /// response, so that the client can detect the truncation.
     pub(super) async fn next(&mut self, ending: &CancellationToken) -> Option<io::Result<Bytes>> {
         let broken = |why: &str| Some(Err(io::Error::other(why.to_owned())));
         while !self.complete {
@@ -267,7 +268,7 @@ impl Reader {
         None
     }
 
-    /// Returns true if the attempt has ended, or will never begin.
+    /// Returns true if the attempt has finished or will never start.
     fn is_over(&self, task: &TaskView) -> bool {
         match task.attempts.iter().find(|attempt| attempt.number == self.attempt) {
             Some(attempt) => attempt.end.is_some(),
