@@ -98,7 +98,7 @@ impl Timeline {
         let step =
             task.spec.rules().step.as_deref().map(|of| format!("as step {} of run {}", of.step, of.run));
         let origin = step.or(origin);
-        // The owner of a schedule's task is who added the schedule.
+        // A scheduled task's owner is the user who added the schedule, not a submitter.
         let by = task.spec.owner.as_deref().filter(|_| origin.is_none()).map(str::to_owned);
         let submitted = Event { detail: origin, by, ..event(task.submitted_ms, What::Submitted) };
         add((task.submitted_ms, 0), submitted);
@@ -113,7 +113,7 @@ impl Timeline {
         if waits_for_nothing && !is_deferred {
             add((task.submitted_ms, 1), event(task.submitted_ms, What::Queued));
         }
-        // Number of attempts that had ended, or been assigned, by then.
+        // The number of the latest attempt that had finished, or been assigned, at a given time.
         let ended = |at: u64| last(task, |attempt| attempt.ended_ms.is_some_and(|ended| ended <= at));
         let assigned = |at: u64| last(task, |attempt| attempt.assigned_ms <= at);
         for step in &task.steps.steps {
@@ -153,7 +153,7 @@ impl Timeline {
             };
             add((attempt.assigned_ms, of + 3), its(attempt.assigned_ms, What::Assigned));
             if let Some(at_ms) = attempt.started_ms {
-                // The node's clock may place the event before the assignment or after the end.
+                // The node's clock may place the event before the attempt's assignment or after its completion.
                 let place = at_ms.clamp(
                     attempt.assigned_ms,
                     attempt.ended_ms.unwrap_or(u64::MAX).max(attempt.assigned_ms),
@@ -175,7 +175,7 @@ impl Timeline {
             let (state, detail) = (Some(task.state), Some(detail));
             add((at_ms, ended(at_ms) * 10 + 9), Event { state, detail, ..event(at_ms, What::Ended) });
         }
-        // The sort is stable, so events of one moment keep the order in which they were recorded.
+        // The sort is stable, so simultaneous events retain the order in which they were recorded.
         events.sort_by_key(|(place, _)| *place);
         let timeline = events.into_iter().map(|(_, event)| event).collect();
         Self { id: task.id, state: task.state, timeline, gaps: gaps(task) }
@@ -193,10 +193,10 @@ impl Timeline {
 
     /// Adds the users who submitted, cancelled and retried the task, from its audit log entries.
     pub fn add_callers(&mut self, entries: &[AuditEntry]) {
-        // A call whose answer was lost may have been executed.
+        // A call whose response was lost may have been executed.
         let had_effect =
             |entry: &&AuditEntry| matches!(entry.answer, AuditAnswer::Done | AuditAnswer::Unknown);
-        // The first of several equal orders had the effect.
+        // Go from oldest to newest, because the first of several identical requests is the one that took effect.
         for entry in entries.iter().rev().filter(had_effect) {
             let event = match entry.call.as_str() {
                 "submit" | "schedule_order" => self.nearest(entry, |event| event.what == What::Submitted),
@@ -342,7 +342,7 @@ mod tests {
             (100, What::Submitted, None),
             (100, What::Queued, None),
             (100, What::Assigned, Some(1)),
-            // Another clock, which is late; the order is certain all the same.
+            // The node's clock is behind, but the event is still sorted after the assignment.
             (90, What::Started, Some(1)),
             (100, What::AttemptEnded, Some(1)),
             (100, What::BackingOff, None),
@@ -362,7 +362,7 @@ mod tests {
         ];
         assert_eq!(told(&task), [&running[..], &ended].concat());
 
-        // What is not known is not told, but for that.
+        // Missing events are not invented, but reported as gaps.
         task.attempts.remove(0);
         task.steps.forgotten = 3;
         let gaps = Timeline::of(&task).gaps;
