@@ -1,4 +1,4 @@
-//! The part of the examination that concerns ZooKeeper.
+//! Collects the facts about ZooKeeper and runs its checks.
 
 use std::path::Path;
 
@@ -15,11 +15,11 @@ use crate::protected::{Kind, Protected};
 use crate::report::Report;
 use crate::settings::Settings;
 
-/// What is known of the ensemble.
+/// The facts about the ensemble.
 #[derive(Debug)]
 pub(crate) struct Seen {
     servers: Vec<Server>,
-    /// The cluster's nodes that every client may change, or why that is not known.
+    /// The cluster's znodes that every client can modify, or the reason why they could not be listed.
     exposed: Result<Vec<String>, String>,
 }
 
@@ -34,13 +34,13 @@ impl Seen {
     }
 }
 
-/// Returns true if the nodes use taskd's own keeper, which has nothing to set up.
+/// Returns true if the nodes use taskd's keeper, to which the ZooKeeper checks do not apply.
 pub(crate) fn is_keeper(status: &ClusterStatus) -> bool {
     let kind = status.coordination.service.as_ref().map(|service| service.kind);
     matches!(kind, Some(CoordinationKind::EmbeddedKeeper | CoordinationKind::Keeper))
 }
 
-/// Returns how to reach the coordination service that a node names in its status.
+/// Returns the connection options for the ZooKeeper ensemble in a node's status, or `None` for a keeper.
 pub(crate) fn of_status(status: &ClusterStatus) -> Option<Options> {
     let hosts: Hosts = status.coordination.hosts.parse().ok()?;
     (!is_keeper(status)).then(|| Options::new(hosts.ensemble(), hosts.path.unwrap_or_default()))
@@ -66,8 +66,9 @@ pub(crate) async fn look(options: &Options, config: &Config) -> Seen {
     Seen { servers, exposed }
 }
 
-/// Returns the servers that may be asked in a session, as a connect string, or why there are none. A server writes each session to its
-/// log. One that is not set up yet has to stay as it is: with an empty log, the setup may restart it.
+/// Returns a connect string of the servers on which a session may be opened, or the reason why there are none. A session adds to
+/// a server's transaction log, so servers that are not set up yet are excluded: the setup restarts a server automatically only
+/// while that log is empty.
 fn open_to_sessions(servers: &[Server]) -> Result<String, &'static str> {
     let is_open = |server: &&Server| match server.srvr {
         _ if server.is_keeper => false,
@@ -96,8 +97,8 @@ async fn exposed(
     found.map_err(|error| text::with_causes(&error).replace(&near, hosts))
 }
 
-/// Judges the ensemble. `status` is that of the cluster, if a node answers. `is_private` is true if the data directory says that the
-/// node keeps other users out.
+/// Checks the ensemble. `status` is the cluster status, if a node responded. `is_private` is true if the data directory marks the
+/// node as private.
 pub(crate) fn judge(
     seen: &Seen,
     settings: &Settings,
@@ -123,7 +124,7 @@ pub(crate) fn judge(
     };
     let mut parts =
         vec![judge::zookeeper::ensemble(servers, members), judge::server::servers(servers, config)];
-    // Without the node's file, nothing says what it expects.
+    // The node's timing settings are unknown without its configuration file.
     parts.extend(settings.is_known().then(|| judge::zookeeper::timing(servers, config)));
     parts.push(match &seen.exposed {
         Ok(exposed) => judge::server::exposure(exposed, &config.coordination, has_rules),

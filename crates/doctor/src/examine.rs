@@ -1,4 +1,4 @@
-//! The examination: starts every reader at once, each with its own deadline, and hands the facts to the judges.
+//! Runs the readers concurrently, each with its own deadline, and passes their facts to the checks.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -21,15 +21,15 @@ use crate::report::Report;
 use crate::schedule_owners;
 use crate::settings::{Settings, is_denied};
 
-/// Upper bound on reading one fact about this machine. A disk that does not answer must not hold up the rest.
+/// The timeout for reading one fact about this machine, so that an unresponsive disk does not block the other checks.
 const READ_WITHIN: Duration = Duration::from_millis(1_800);
 
-/// Upper bound on asking a node for the cluster's status, which asks the other nodes in turn.
+/// The timeout for requesting the cluster status from a node, which in turn queries the other nodes.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
 
 /// Examines this machine, without contacting a node or the coordination service.
 ///
-/// A reader that hangs in the kernel keeps its thread: end the runtime with `shutdown_background`.
+/// A reader that hangs in the kernel blocks its thread, so stop the runtime with `shutdown_background`.
 pub async fn machine(settings: &Settings) -> Report {
     let ((machine, own), archive) = tokio::join!(Box::pin(look(settings)), read_archive(settings));
     Report::all([machine, examine_archive(archive, settings, &own, None).await])
@@ -156,7 +156,7 @@ async fn ask(client: &Client) -> Result<ClusterStatus, String> {
     }
 }
 
-/// Reads the facts about the archive. None if that takes too long, as it does if a file server is down.
+/// Reads the facts about the archive. Returns `None` on a timeout, for example if a file server is down.
 async fn read_archive(settings: &Settings) -> Option<Archive> {
     if !settings.is_known() {
         return Some(Archive::Unknown);
@@ -184,7 +184,7 @@ async fn examine_archive(
     Report::all([report, unchecked.unwrap_or_default()])
 }
 
-/// Examines the file with the credentials for ZooKeeper, if the configuration names one.
+/// Examines the ZooKeeper credentials file, if the configuration specifies one.
 fn read_credentials(settings: &Coordination) -> Report {
     let Some(file) = &settings.auth_file else { return Report::default() };
     if is_denied(file) {
@@ -227,7 +227,7 @@ fn read_volume(config: &Config) -> Report {
     }
 }
 
-/// Measures the disk of the data directory. One that does not respond within the deadline is slow.
+/// Measures the sync latency of the data directory's disk. A timeout is reported as a slow disk.
 async fn measure(dir: &Path) -> Report {
     const CHECK: &str = "disk speed";
     let wanted = dir.to_owned();
@@ -248,12 +248,12 @@ async fn measure(dir: &Path) -> Report {
     }
 }
 
-/// Runs a check on a thread that may block.
+/// Runs a check on a blocking thread, and reports it as unchecked on a timeout.
 async fn within(check: &'static str, judge: impl FnOnce() -> Report + Send + 'static) -> Report {
     read(judge).await.unwrap_or_else(|| Report::unchecked(check, timed_out()))
 }
 
-/// Reads facts on a thread that may block. None if that takes too long.
+/// Reads facts on a blocking thread. Returns `None` on a timeout.
 async fn read<T: Send + 'static>(facts: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::time::timeout(READ_WITHIN, tokio::task::spawn_blocking(facts)).await.ok()?.ok()
 }

@@ -1,18 +1,18 @@
-//! `taskd doctor`: finds misconfigurations of a machine and its cluster before they cause trouble, and changes nothing.
+//! `taskd doctor`: finds misconfigurations of a machine and its cluster before they cause failures, and changes nothing.
 //!
 //! ```text
 //!   files, system calls ─┐                ┌─ settings
-//!   nodes               ─┼─► facts ──► judges ──► Report: findings, what is fine, what could not be checked
+//!   nodes               ─┼─► facts ──► checks ──► Report: findings, passed checks, skipped checks
 //!   ZooKeeper           ─┘
 //! ```
 //!
-//! **Invariant:** facts come from small readers in `facts`, and only `examine`, `node`, `coordination` and `settings` call them.
-//! Judges are pure functions.
+//! **Invariant:** facts come from small readers in `facts`, and only `examine`, `node`, `coordination`, `schedule_owners` and
+//! `settings` call them. The checks in `judge` are pure functions.
 //!
-//! **Invariant:** every reader has a deadline, and all of them run at once.
+//! **Invariant:** every reader has a deadline, and readers run concurrently.
 //!
-//! **Invariant:** a sound cluster has no findings, also in a container, as a normal user, or on a machine with one disk. What this
-//! process may not see is reported as unchecked, with the reason.
+//! **Invariant:** a correctly configured cluster has no findings, even in a container, as an unprivileged user, or on a machine
+//! with one disk. Anything that this process cannot inspect is reported as unchecked, with the reason.
 //!
 //! **Invariant:** no input causes a panic. The lints below reject unchecked arithmetic and indexing.
 

@@ -1,4 +1,4 @@
-//! The part of the examination that concerns the node's users, files and running configuration. Every function can block.
+//! Examines the local node's users, files and running configuration. Every function can block.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

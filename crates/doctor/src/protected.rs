@@ -1,4 +1,4 @@
-//! The list of files and directories that grant access to a node or its cluster. Pure.
+//! Lists the files and directories that grant access to a node or its cluster. Performs no I/O.
 
 use std::path::{Path, PathBuf};
 
@@ -82,7 +82,7 @@ impl Kind {
 pub(crate) struct Protected {
     pub(crate) kind: Kind,
     pub(crate) path: PathBuf,
-    /// False if it may belong to a user other than root and the node's user.
+    /// False if the path may belong to a user other than root and the node's user.
     pub(crate) check_owner: bool,
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn of_config(config: &Config) -> Vec<Protected> {
         (Kind::Hook, &config.vip.on_release),
     ];
     let paths = paths.into_iter().filter_map(|(kind, path)| Some(Protected::new(kind, path.as_ref()?)));
-    // A shared directory may show the owner that another machine has.
+    // The owner of a shared directory may be a user ID from another machine.
     let archive = EffectiveArchive::of(config, false)
         .and_then(|archive| Some(Protected::of_any_owner(Kind::Archive, archive.directory()?)));
     paths.chain(archive).collect()

@@ -1,34 +1,34 @@
-//! The result of an examination: what is wrong, what is fine, and what could not be checked. Pure.
+//! The result of an examination: findings, passed checks and skipped checks.
 
 use serde::Serialize;
 
-/// How urgent a finding is. The gravest comes first.
+/// The urgency of a finding. Errors sort before warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Something does not work now, or will not after the next start.
     Error,
-    /// Everything works, and this will end it.
+    /// Everything works now, but the problem is likely to cause a failure.
     Warning,
 }
 
-/// A misconfiguration, and how to mend it.
+/// A misconfiguration, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Name of the misconfiguration, for scripts. It never changes.
+    /// A stable identifier of the misconfiguration, for scripts.
     pub id: &'static str,
     /// Urgency of the finding.
     pub severity: Severity,
-    /// What is wrong, with the value that was found and the one that is wanted.
+    /// The problem, with the actual and the expected value.
     pub problem: String,
-    /// What it leads to.
+    /// The impact of the problem.
     pub consequence: String,
-    /// What to do, with the command if there is one.
+    /// The recommended fix, with a command if there is one.
     pub remedy: String,
 }
 
 impl Finding {
-    /// Creates an error. `consequence` and `remedy` are clauses without a full stop.
+    /// Creates an error. `consequence` and `remedy` are clauses without a final period.
     pub(crate) fn error(
         id: &'static str,
         problem: impl Into<String>,
@@ -39,7 +39,7 @@ impl Finding {
         Self { id, severity: Severity::Error, problem, consequence, remedy }
     }
 
-    /// Creates a warning, in the same way.
+    /// Creates a warning, with the same arguments as `error`.
     pub(crate) fn warning(
         id: &'static str,
         problem: impl Into<String>,
@@ -50,28 +50,28 @@ impl Finding {
     }
 }
 
-/// Something that was checked and is fine.
+/// A check that passed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fine {
-    /// Name of the check, as people read it.
+    /// The human-readable name of the check.
     pub check: &'static str,
-    /// What was found.
+    /// A description of the observed state.
     pub found: String,
 }
 
-/// Something that could not be checked.
+/// A check that could not be performed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Unchecked {
-    /// Name of the check, as people read it.
+    /// The human-readable name of the check.
     pub check: &'static str,
-    /// Why it could not be checked, and what would change that.
+    /// The reason, and how to enable the check.
     pub reason: String,
 }
 
 /// A recommendation. Unlike a finding, it affects neither the summary nor the exit code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Note {
-    /// Name of the check, as people read it.
+    /// The human-readable name of the check.
     pub check: &'static str,
     /// The observation and the recommended action.
     pub message: String,
@@ -80,25 +80,25 @@ pub struct Note {
 /// The result of one check or of all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// The misconfigurations. In the report of a whole examination, the gravest come first.
+    /// The misconfigurations. In a complete report, the most severe come first.
     pub findings: Vec<Finding>,
-    /// What was checked and is fine.
+    /// The checks that passed.
     pub fine: Vec<Fine>,
-    /// What could not be checked.
+    /// The checks that could not be performed.
     pub unchecked: Vec<Unchecked>,
     /// The recommendations.
     pub notes: Vec<Note>,
 }
 
 impl Report {
-    /// Returns the report of a check that has `findings`, or else is fine because of what it `found`.
+    /// Returns the report of a check: its `findings` or, if there are none, a pass with the description `found`.
     pub(crate) fn of(check: &'static str, findings: Vec<Finding>, found: impl Into<String>) -> Self {
         let is_fine = findings.is_empty();
         let fine = is_fine.then(|| Fine { check, found: found.into() }).into_iter().collect();
         Self { findings, fine, ..Self::default() }
     }
 
-    /// Returns the report of a check that was not possible.
+    /// Returns the report of a check that could not be performed.
     pub(crate) fn unchecked(check: &'static str, reason: impl Into<String>) -> Self {
         Self { unchecked: vec![Unchecked { check, reason: reason.into() }], ..Self::default() }
     }
@@ -108,7 +108,7 @@ impl Report {
         Self { notes: vec![Note { check, message: message.into() }], ..Self::default() }
     }
 
-    /// Returns one report with everything in `parts`, the gravest findings first.
+    /// Merges `parts` into one report, with the most severe findings first.
     pub(crate) fn all(parts: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
         for part in parts {
@@ -117,12 +117,12 @@ impl Report {
             all.unchecked.extend(part.unchecked);
             all.notes.extend(part.notes);
         }
-        // The order of the checks decides among findings of one severity.
+        // The sort is stable, so findings of equal severity stay in the order of their checks.
         all.findings.sort_by_key(|finding| finding.severity);
         all
     }
 
-    /// Returns the result in one sentence. `of` is what was examined, such as "this machine".
+    /// Summarizes the result in one sentence. `of` names the scope, such as "this machine".
     pub fn summary(&self, of: &str) -> String {
         let errors = self.findings.iter().filter(|finding| finding.severity == Severity::Error).count();
         let counted = |count: usize, what: &str| (count > 0).then(|| text::plural(count, what));

@@ -1,4 +1,4 @@
-//! The node's configuration, as far as there is one: a machine is examined before it is configured, too.
+//! Loads the node's configuration, or defaults if there is none, so that a machine can be examined before it is configured.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -10,25 +10,26 @@ use rustix::io::Errno;
 
 use crate::facts::unit::{self, Unit};
 
-/// The configuration file that a node's unit names.
+/// The configuration file that the packaged unit uses.
 const DEFAULT_FILE: &str = "/etc/taskd/taskd.toml";
 
 /// A node's configuration, and where it comes from.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The file, or why none was read. Without one, `config` has defaults, and does not name the coordination service.
+    /// The file, or the reason why none was read. Without a file, `config` has defaults and does not identify the coordination
+    /// service.
     pub(crate) file: Result<PathBuf, String>,
     pub(crate) config: Config,
-    /// Description of what makes the file unusable.
+    /// The reason why the file is invalid, if it is.
     pub(crate) invalid: Option<String>,
 }
 
 impl Settings {
-    /// Loads the configuration in `file` as `taskd serve` does; without `file`, that of this machine's service, if there is one. If
-    /// the values cannot be used, the settings say so, and have defaults.
+    /// Loads the configuration in `file` as `taskd serve` does, or else that of this machine's service, if there is one. If the
+    /// values are invalid, the settings record the reason and use defaults.
     ///
     /// # Errors
-    /// `file` cannot be read, or a variable in the environment cannot be used.
+    /// `file` cannot be read, or an environment variable is invalid.
     pub fn load(file: Option<&Path>) -> Result<Self, ConfigError> {
         let default = Path::new(DEFAULT_FILE);
         let found = match (file, File::open(file.unwrap_or(default))) {
@@ -42,7 +43,7 @@ impl Settings {
             }
         };
         let defaults = || {
-            // Only `serve` is told by flags what a file may leave out.
+            // Supply placeholders for the required values that `taskd serve` would get from flags.
             let known = Flags { node_id: Some("unnamed".to_owned()), embedded: true, ..Flags::default() };
             node_config::load(None, &known)
         };
@@ -54,7 +55,7 @@ impl Settings {
             Ok(config) => (config, None),
             Err(error) if error.0.iter().any(|problem| problem.key == "--config") => return Err(error),
             Err(error) => match denied_file(&path, &error.0) {
-                // The node itself may be able to read it.
+                // The file is not invalid, because the node's own user may be able to read it.
                 Some(denied) => {
                     let why = format!(
                         "cannot read {}, which {} references; run taskd doctor as root or as the node's user",
@@ -74,12 +75,12 @@ impl Settings {
         self.file.as_ref().map_or_else(|_| DEFAULT_FILE.to_owned(), |file| file.display().to_string())
     }
 
-    /// Returns true if the configuration is the node's own, and not made of defaults.
+    /// Returns true if the configuration was loaded from the node's file rather than from defaults.
     pub(crate) fn is_known(&self) -> bool {
         self.file.is_ok() && self.invalid.is_none()
     }
 
-    /// Returns the address at which clients on this machine reach the node, if the configuration names it.
+    /// Returns the address at which local clients reach the node, if the configuration is known.
     pub fn address(&self) -> Option<String> {
         let node = &self.config.node;
         let port = node.listen.port();
@@ -91,8 +92,8 @@ impl Settings {
         self.is_known().then_some(listen)
     }
 
-    /// Returns how to reach the coordination service, if the configuration names one outside of the node. The timeouts are the
-    /// defaults, because the configured ones may be of any length.
+    /// Returns the connection options for the coordination service, if the configuration specifies an external one. The timeouts
+    /// are the defaults, because the configured ones may be arbitrarily long.
     pub(crate) fn ensemble(&self) -> Option<coord::Options> {
         let coordination = &self.config.coordination;
         let options = || coord::Options::new(coordination.servers(), &coordination.root);
@@ -125,7 +126,7 @@ fn denied_file(file: &Path, problems: &[Problem]) -> Option<PathBuf> {
     problems.iter().map(denied).collect::<Option<Vec<_>>>()?.pop()
 }
 
-/// Loads a file that may lack what the flags of `taskd serve` can say.
+/// Loads a file that may omit values that the flags of `taskd serve` can supply.
 fn load_incomplete(file: &Path) -> Result<Config, ConfigError> {
     let mut flags = Flags::default();
     let mut exec_user = None;
@@ -135,7 +136,7 @@ fn load_incomplete(file: &Path) -> Result<Config, ConfigError> {
                 "node.id" if problem.origin.is_empty() => {
                     flags.node_id = id_of_unit(file).or(Some("unnamed".to_owned()));
                 }
-                // It may be that of the node that the unit names.
+                // The certificate may be issued for the node ID that the unit passes as a flag.
                 "tls.cert" if flags.node_id.is_none() => flags.node_id = id_of_unit(file),
                 "coordination.hosts" if problem.origin.is_empty() => flags.embedded = true,
                 "exec.user" => exec_user = exec_user_of_unit(&unit::find(Path::new("/")), file),
@@ -146,7 +147,7 @@ fn load_incomplete(file: &Path) -> Result<Config, ConfigError> {
     node_config::load_for(Some(file), &flags, exec_user.as_deref())
 }
 
-/// Returns the id that the unit of the node with this file gives it.
+/// Returns the `--node-id` of the unit that uses this configuration file.
 fn id_of_unit(file: &Path) -> Option<String> {
     let units = unit::find(Path::new("/"));
     units.iter().filter(|unit| runs(unit, file)).find_map(|unit| unit.flag("--node-id")).map(str::to_owned)
@@ -157,7 +158,8 @@ pub(crate) fn runs(unit: &Unit, file: &Path) -> bool {
     unit.flag("--config").is_some_and(|config| is_same_file(Path::new(config), file))
 }
 
-/// Returns the user that commands have by the unit of the node with this file, since this process can be another one than the node's.
+/// Returns the default user of commands according to the unit that uses this file. This process may run as a different user than
+/// the node.
 fn exec_user_of_unit(units: &[Unit], file: &Path) -> Option<String> {
     let user = |unit: &Unit| {
         let own = unit.value("User").filter(|_| !unit.is_root());

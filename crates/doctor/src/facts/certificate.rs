@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use certificates::{Bundle, Facts};
 use node_config::Tls;
 
-/// A node's certificate with the files that it is in.
+/// A node's certificate, with its path and its CAs.
 #[derive(Clone, Debug)]
 pub(crate) struct Certificate {
     pub(crate) path: PathBuf,
     pub(crate) own: Facts,
-    /// The trusted CA that vouches for it.
+    /// The trusted root CA of the chain.
     pub(crate) ca: Option<Facts>,
     /// The intermediate CA that expires first.
     pub(crate) intermediate: Option<Facts>,
@@ -19,10 +19,10 @@ pub(crate) struct Certificate {
     pub(crate) expires_ms: u64,
 }
 
-/// Reads what the configuration names. `None` if it names no certificate.
+/// Reads the configured certificate. Returns `None` if there is none.
 ///
 /// # Errors
-/// A file cannot be read. The text names it.
+/// A file cannot be read. The message includes its path.
 pub(crate) fn read(tls: &Tls) -> Result<Option<Certificate>, String> {
     let Some(path) = tls.cert.clone() else { return Ok(None) };
     let contents = |path: &Path| fs::read(path).map_err(|error| said(path, &error));

@@ -1,10 +1,10 @@
-//! The kernel's own opinion of its clock, and the machine's time zone.
+//! The kernel's estimate of its clock error, and the machine's time zone.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Files that exist in a container, whose clock is that of its host.
+/// Files that indicate a container, which uses its host's clock.
 const OF_CONTAINERS: [&str; 3] = ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"];
 
 /// The link that names the machine's time zone.
@@ -13,11 +13,11 @@ const LOCAL_TIME: &str = "/etc/localtime";
 /// State of this machine's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Clock {
-    /// Largest error that the kernel takes to be possible. It grows while nothing synchronizes the clock, up to 16 s.
+    /// The kernel's maximum error estimate. It grows while the clock is not synchronized, up to 16 s.
     pub(crate) error_max: Duration,
     /// True if this is a container, which cannot set the clock.
     pub(crate) in_container: bool,
-    /// File with the data of the machine's time zone, if the machine names one and the file is missing.
+    /// The path of the machine's time zone file, if one is configured but missing.
     pub(crate) zone_missing: Option<PathBuf>,
 }
 
@@ -41,7 +41,7 @@ fn error_max() -> io::Result<Duration> {
     Ok(Duration::from_micros(u64::try_from(state.maxerror).unwrap_or(0)))
 }
 
-/// Returns the target of the link `local` if it does not exist. Without a link, a machine has the zone UTC.
+/// Returns the target of the link `local` if that target does not exist. Without a link, the machine uses UTC.
 fn zone_missing(local: &Path) -> Option<PathBuf> {
     let target = std::fs::read_link(local).ok()?;
     (!local.exists()).then_some(target)
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn the_kernel_tells_its_error() {
-        // By `adjtimex(2)`, the error never exceeds 16 s.
+        // According to `adjtimex(2)`, the error never exceeds 16 s.
         assert!(read().unwrap().error_max <= Duration::from_secs(16));
     }
 }

@@ -1,4 +1,4 @@
-//! The node that runs on this machine with a data directory, as the kernel sees its process.
+//! Finds the running node of a data directory, and reads its process's properties from `/proc`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,31 +10,32 @@ use rustix::process::geteuid;
 /// Upper bound on the open files of a process that are searched for its lock, which a node opens early.
 const FILES_MAX: usize = 128;
 
-/// Number of PID namespaces that a user may create.
+/// The sysctl that limits the number of PID namespaces per user.
 const NAMESPACES_MAX: &str = "/proc/sys/user/max_pid_namespaces";
 
 /// A running node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Daemon {
     pub(crate) pid: u32,
-    /// The data directory that it has locked.
+    /// The data directory that the node has locked.
     pub(crate) data_dir: PathBuf,
-    /// Id of the user as whom it runs.
+    /// The effective user ID of the process.
     pub(crate) user: u32,
-    /// Number of files that it may open. None without a limit.
+    /// The limit on open files, or `None` if there is no limit.
     pub(crate) open_files: Option<u64>,
-    /// Number of processes that it and its tasks may have: the lower one of its user's limit and its control group's. None
-    /// without a limit.
+    /// The limit on the processes of the node and its tasks: the lower of its user's and its control group's limits, or `None` if
+    /// there is neither.
     pub(crate) processes: Option<u64>,
     /// True if the kernel permits no PID namespaces on this machine.
     pub(crate) without_namespaces: bool,
-    /// True if it runs as a service of systemd.
+    /// True if the node runs as a systemd service.
     pub(crate) in_service: bool,
 }
 
-/// Finds the node that has locked the data directory `dir`. None if no node runs there, or the kernel does not show locks.
+/// Finds the node that has locked the data directory `dir`. Returns `None` if there is none, or if the kernel does not list
+/// locks.
 pub(crate) fn read(dir: &Path) -> Option<Daemon> {
-    // Other users may not read the file, but they may see which one it is.
+    // Other users cannot read the file, but can get its inode number.
     let lock = fs::metadata(dir.join("lock")).ok()?;
     describe(holder(&fs::read_to_string("/proc/locks").ok()?, lock.ino())?, dir)
 }
@@ -70,11 +71,11 @@ fn describe(pid: u32, dir: &Path) -> Option<Daemon> {
 
 /// Returns the process that has locked the file with this inode.
 fn holder(locks: &str, inode: u64) -> Option<u32> {
-    // The device is not compared: some file systems show another one to `stat`.
+    // The device is not compared, because some file systems report a different one through `stat`.
     holders(locks).find_map(|(pid, locked)| (locked == inode).then_some(pid))
 }
 
-/// Returns process and inode of each exclusive lock in the contents of `/proc/locks`:
+/// Returns the PID and the inode of each exclusive lock in the contents of `/proc/locks`:
 /// `1: FLOCK  ADVISORY  WRITE 4711 fe:00:393292 0 EOF`.
 fn holders(locks: &str) -> impl Iterator<Item = (u32, u64)> {
     locks.lines().filter_map(|line| {
@@ -84,7 +85,7 @@ fn holders(locks: &str) -> impl Iterator<Item = (u32, u64)> {
     })
 }
 
-/// Returns the soft limit in a line of `/proc/PID/limits`. None without a limit.
+/// Returns the soft limit in a line of `/proc/PID/limits`, or `None` if it is unlimited.
 fn limit(limits: &str, name: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
@@ -96,7 +97,7 @@ fn user(status: &str) -> Option<u32> {
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Returns the least number of processes that a control group in `groups`, or one above it, permits.
+/// Returns the lowest `pids.max` of the control group in `groups` and its ancestors.
 fn pids_max(groups: &str, mount: &Path) -> Option<u64> {
     let path = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let read = |group: &Path| fs::read_to_string(group.join("pids.max")).ok()?.trim().parse().ok();

@@ -1,4 +1,4 @@
-//! A node's data directory: who may write there, and which machine it belongs to.
+//! The owner and mode of a node's data directory, and the machine that it belongs to.
 
 use std::fs;
 use std::io;
@@ -7,24 +7,23 @@ use std::path::{Path, PathBuf};
 
 use atomic_file::if_exists;
 
-/// File with the machine's id.
 const MACHINE_ID: &str = "/etc/machine-id";
 
 /// A data directory that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Directory {
     pub(crate) path: PathBuf,
-    /// Id of the user that owns it.
+    /// The user ID of the owner.
     pub(crate) owner: u32,
-    /// Permissions, as `chmod` takes them.
+    /// Permission bits, as `chmod` accepts them.
     pub(crate) mode: u32,
-    /// True if it belongs to another machine. None if this user may not read that.
+    /// Whether the directory was created on another machine, or `None` if its recorded machine ID cannot be read.
     pub(crate) copied: Option<bool>,
-    /// True if the node was private when it began, and stays so. See `config::Access::open`.
+    /// True if the node was created as a private node, which is permanent. See `config::Access::open`.
     pub(crate) is_private: bool,
 }
 
-/// Reads the directory at `path`. None if it does not exist yet.
+/// Inspects the directory at `path`. Returns `None` if it does not exist yet.
 pub(crate) fn read(path: &Path) -> io::Result<Option<Directory>> {
     let Some(found) = if_exists(fs::metadata(path))? else { return Ok(None) };
     let recorded = match text::read_utf8(&path.join("machine-id"), 4_096) {
@@ -42,7 +41,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<Directory>> {
     }))
 }
 
-/// Without an id, as in bare containers, two machines cannot be told apart.
+/// Returns true if the machine IDs differ. Without an ID, as in minimal containers, a copy cannot be detected.
 fn is_copied(recorded: &str, here: &str) -> bool {
     !recorded.is_empty() && !here.is_empty() && recorded != here
 }

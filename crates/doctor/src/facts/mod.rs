@@ -1,4 +1,4 @@
-//! Facts: small readers of files, system calls and answers, each into a plain struct. They judge nothing, and change nothing.
+//! Small readers that collect facts from files, system calls and servers into plain structs. They evaluate and modify nothing.
 
 pub(crate) mod archive;
 pub(crate) mod certificate;

@@ -1,4 +1,4 @@
-//! What virtual IPs need of this machine: interfaces, and the right to change addresses.
+//! The prerequisites for virtual IPs: interfaces, and the capabilities to change addresses.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::fs::{StatVfsMountFlags, getxattr, statvfs};
 use rustix::process::geteuid;
 
-/// Attribute in which `setcap` stores the capabilities of a program.
+/// The extended attribute in which `setcap` stores the capabilities of a binary.
 const FILE_CAPABILITIES: &str = "security.capability";
 
 /// Bits of the two capabilities, from `capability.h`.
@@ -18,21 +18,21 @@ const NET_RAW: u32 = 1 << 13;
 pub(crate) struct Network {
     /// Names of all interfaces.
     pub(crate) interfaces: Vec<String>,
-    /// Interfaces on which the kernel removes a network's other addresses together with its first one.
+    /// Interfaces without `promote_secondaries`, on which removing a subnet's primary address also removes its other addresses.
     pub(crate) demoting: Vec<String>,
-    /// True if the kernel's settings cannot be changed here, as in a container.
+    /// True if the kernel's network settings are read-only, as in a container.
     pub(crate) settings_are_fixed: bool,
     /// True if this user is root.
     pub(crate) is_root: bool,
 }
 
-/// Reads the network of the calling thread.
+/// Reads the facts about the calling thread's network namespace.
 pub(crate) fn read() -> Network {
     let devices = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
     let interfaces = names(&devices);
     let keeps = |interface: &str| {
         let path = format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries");
-        // Where the kernel does not say it, nothing is known to be wrong.
+        // An unreadable setting is not reported as a problem.
         fs::read_to_string(path).map_or(true, |value| value.trim() != "0")
     };
     let demoting = if keeps("all") {
@@ -55,7 +55,7 @@ fn names(devices: &str) -> Vec<String> {
     lines.filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect()
 }
 
-/// True if `setcap` has given the program both capabilities that virtual IPs need. None if the program is missing.
+/// Returns whether `setcap` has given the binary both capabilities that virtual IPs need, or `None` if the binary is missing.
 pub(crate) fn has_file_capabilities(program: &Path) -> Option<bool> {
     program.try_exists().ok().filter(|exists| *exists)?;
     let mut value = [0_u8; 24];
@@ -63,8 +63,8 @@ pub(crate) fn has_file_capabilities(program: &Path) -> Option<bool> {
     Some(permits(value.get(..length).unwrap_or_default()))
 }
 
-/// Reads the attribute's value, by `struct vfs_cap_data` in the kernel's `capability.h`: a magic number, then the first half of the
-/// permitted set, all in little-endian order.
+/// Returns true if the attribute permits both capabilities. Its layout is `struct vfs_cap_data` in the kernel's `capability.h`: a
+/// magic number, then the lower half of the permitted set, both little-endian.
 fn permits(value: &[u8]) -> bool {
     let permitted = value.get(4..8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_le_bytes);
     [NET_ADMIN, NET_RAW].iter().all(|bit| permitted & bit != 0)
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn capabilities_of_a_file() {
-        // What `setcap cap_net_admin,cap_net_raw+ep` and `setcap cap_net_raw+ep` write.
+        // The values that `setcap cap_net_admin,cap_net_raw+ep` and `setcap cap_net_raw+ep` write.
         let both = [1, 0, 0, 2, 0, 0x30, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         let raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert!(permits(&both) && !permits(&raw) && !permits(&[]));

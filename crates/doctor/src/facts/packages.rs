@@ -1,15 +1,15 @@
-//! Debian's package `taskd`, the server of Taskwarrior, which has the same files.
+//! Detects Debian's `taskd` package, the Taskwarrior server, which installs files with the same names.
 
 use std::fs;
 use std::path::Path;
 
-/// List of the files that the package has installed. It outlives the package's removal without the program in it.
+/// The list of the package's files. It remains after the package is removed, but then no longer contains the binary.
 const FILES: &str = "var/lib/dpkg/info/taskd.list";
 
-/// The program that both have.
+/// The path of the conflicting binary.
 const PROGRAM: &str = "/usr/bin/taskd";
 
-/// True if Taskwarrior's server is installed below `root`.
+/// Returns true if the Taskwarrior server is installed under `root`.
 pub(crate) fn has_taskwarrior(root: &Path) -> bool {
     fs::read_to_string(root.join(FILES)).is_ok_and(|files| files.lines().any(|file| file == PROGRAM))
 }

@@ -30,7 +30,7 @@ pub(crate) struct Entry {
     pub(crate) mode: u32,
     pub(crate) is_dir: bool,
     pub(crate) is_link: bool,
-    /// True if it has a POSIX ACL. The group bits are then the upper bound for all named users and groups.
+    /// True if the entry has a POSIX ACL. The group bits are then the upper bound for all named users and groups.
     pub(crate) has_acl: bool,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Permissions {
     pub(crate) users: BTreeMap<u32, String>,
     /// Name and listed members of each group that the machine has.
     pub(crate) groups: BTreeMap<u32, (String, Vec<String>)>,
-    /// The ID that stands for an unknown owner, inside a user namespace.
+    /// The ID that represents an unmapped owner, if this process is in a user namespace.
     pub(crate) unmapped: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! Four-letter words over TLS, for ZooKeeper's `secureClientPort`.
+//! Sends four-letter commands over TLS, for ZooKeeper's `secureClientPort`.
 //!
 //! These do not use the node's tunnel, which turns every failure into a closed loopback connection.
 

@@ -1,20 +1,20 @@
-//! Time that a disk takes until a small write is safe.
+//! Measures how long a disk takes to make a small write durable.
 
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Number of writes that are measured. An odd one, so that there is a middle.
+/// The number of measured writes. It is odd, so that the median is one of the samples.
 const WRITES: usize = 9;
 
-/// Size of each write, in bytes: a page, as the end of a task or a small log entry takes.
+/// The size of each write, in bytes: one page, which is typical of a task's result or a small log entry.
 const BYTES: usize = 4_096;
 
-/// Time after which no further write begins.
+/// The time after which no further write is started.
 const ENOUGH: Duration = Duration::from_millis(900);
 
-/// Writes to a file without a name in `directory`, and returns the median time of `fdatasync`, so that a single slow write changes
-/// nothing. The kernel removes the file, even if this process is killed.
+/// Writes to an anonymous file in `directory`, and returns the median duration of `fdatasync`, which ignores outliers. The kernel
+/// removes the file even if this process is killed.
 pub(crate) fn median(directory: &Path) -> io::Result<Duration> {
     let mut file = tempfile::tempfile_in(directory)?;
     let mut took = Vec::with_capacity(WRITES);

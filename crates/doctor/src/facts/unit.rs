@@ -1,11 +1,11 @@
-//! Systemd units that run a node, read from their files: that works without systemd, and before the unit is loaded.
+//! Finds the systemd units that run a node. Parses their files, which works without systemd and before a unit is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Directories with units. Files in the first ones replace those of the same name in later ones.
+/// The unit directories in order of precedence. A file overrides those with the same name in later directories.
 const DIRECTORIES: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system"];
 
@@ -18,32 +18,32 @@ const BYTES_MAX: usize = 1 << 20;
 /// A unit that runs `taskd serve`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unit {
-    /// Name as `systemctl` takes it, without `.service`.
+    /// The unit's name without `.service`.
     pub(crate) name: String,
     /// The unit file and its drop-ins.
     pub(crate) files: Vec<PathBuf>,
-    /// Settings of the section `[Service]`, with all values of each, drop-ins included.
+    /// All values of each setting in the `[Service]` section, including those of drop-ins.
     settings: BTreeMap<String, Vec<String>>,
 }
 
 impl Unit {
-    /// Returns the value that counts where a setting can have one only.
+    /// Returns the effective value of a single-valued setting.
     pub(crate) fn value(&self, key: &str) -> Option<&str> {
         self.all(key).last().map(String::as_str)
     }
 
-    /// Returns all values of a setting that can have several.
+    /// Returns all values of a multi-valued setting.
     pub(crate) fn all(&self, key: &str) -> &[String] {
         self.settings.get(key).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns true if the setting is switched on, which it is not by default.
+    /// Returns true if a setting that is off by default is enabled.
     pub(crate) fn is_on(&self, key: &str) -> bool {
         // `Delegate=` also takes a list of controllers.
         self.value(key).is_some_and(|value| !matches!(value, "no" | "false" | "off" | "0"))
     }
 
-    /// Returns a time. None if the setting is missing, and `Duration::MAX` for `infinity`.
+    /// Parses a duration setting. Returns `None` if it is missing or invalid, and `Duration::MAX` for `infinity`.
     pub(crate) fn time(&self, key: &str) -> Option<Duration> {
         let value = self.value(key)?;
         match value.parse() {
@@ -53,7 +53,7 @@ impl Unit {
         }
     }
 
-    /// Returns the words of the command that runs the node.
+    /// Returns the arguments of the `ExecStart` command, starting with the binary.
     fn command(&self) -> impl Iterator<Item = &str> {
         self.all("ExecStart").iter().flat_map(|line| line.split_whitespace())
     }
@@ -71,10 +71,10 @@ impl Unit {
         None
     }
 
-    /// Returns the capabilities that the unit leaves to its processes. None if it leaves them all.
+    /// Returns the unit's capability bounding set, or `None` if it is not restricted to a list.
     pub(crate) fn bound(&self) -> Option<String> {
         let values = self.all("CapabilityBoundingSet");
-        // A list that begins with `~` names what is taken away; without names, it takes nothing.
+        // A list that starts with `~` specifies the capabilities to remove, so `~` alone removes none.
         let is_whole = values.is_empty() || values.iter().any(|value| value.starts_with('~'));
         (!is_whole).then(|| values.join(" ").to_ascii_uppercase())
     }
@@ -84,7 +84,7 @@ impl Unit {
         matches!(self.value("User"), None | Some("root" | "0"))
     }
 
-    /// Returns the program that the unit starts.
+    /// Returns the binary that the unit starts.
     pub(crate) fn program(&self) -> Option<&Path> {
         // Prefixes such as `-` and `+` change how systemd treats the command.
         self.command().next().map(|word| Path::new(word.trim_start_matches(['-', '+', '!', '@', ':'])))
@@ -108,7 +108,7 @@ impl Unit {
             }
             let values = self.settings.entry(key.trim().to_owned()).or_default();
             match value.trim() {
-                // An empty value takes back what other files say.
+                // An empty value resets the setting.
                 "" => values.clear(),
                 value => values.push(value.to_owned()),
             }
@@ -116,7 +116,7 @@ impl Unit {
     }
 }
 
-/// Finds the units below `root` that run a node, whatever they are called.
+/// Finds the units under `root` that run a node, regardless of their names.
 pub(crate) fn find(root: &Path) -> Vec<Unit> {
     let mut seen = BTreeSet::new();
     let mut units = Vec::new();
@@ -125,7 +125,7 @@ pub(crate) fn find(root: &Path) -> Vec<Unit> {
         for entry in entries.take(FILES_MAX) {
             let file = entry.file_name().to_string_lossy().into_owned();
             let Some(name) = file.strip_suffix(".service").map(str::to_owned) else { continue };
-            // A file in an earlier directory replaces this one, also if it is a link to /dev/null.
+            // A file in an earlier directory overrides this one, even if it is a link to `/dev/null`.
             if !seen.insert(file.clone()) {
                 continue;
             }
@@ -143,7 +143,7 @@ pub(crate) fn find(root: &Path) -> Vec<Unit> {
     units
 }
 
-/// Returns the paths and texts of a unit's drop-ins in the order in which they count, by the names of their files.
+/// Returns the paths and texts of a unit's drop-ins by file name, which is the order in which they apply.
 fn drop_ins(root: &Path, unit: &str) -> BTreeMap<String, (PathBuf, String)> {
     let mut texts = BTreeMap::new();
     for directory in DIRECTORIES {

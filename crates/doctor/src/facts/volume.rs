@@ -1,36 +1,36 @@
-//! The file system below a directory.
+//! The type and free space of the file system that contains a directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::statfs;
 
-/// What becomes of files when the machine restarts, or its network fails.
+/// The durability of a file system across reboots and network failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeps {
-    /// They stay.
+    /// The files are on a local disk.
     Files,
-    /// They are lost at a restart, since they are in memory.
+    /// The files are in memory, and are lost on reboot.
     Nothing,
-    /// They are on another machine.
+    /// The files are on another machine.
     Elsewhere,
 }
 
 /// A file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Volume {
-    /// The directory that was asked for or, as long as that is missing, the one in which it will be created.
+    /// The inspected directory or, if it does not exist, its nearest existing ancestor.
     pub(crate) path: PathBuf,
     pub(crate) keeps: Keeps,
-    /// Name of a file system that is no local disk.
+    /// The file system type, unless it is a local disk.
     pub(crate) kind: Option<&'static str>,
-    /// Space that users other than root may take.
+    /// The space that is available to unprivileged users.
     pub(crate) free_bytes: u64,
-    /// Number of files that can still be created. None if the file system sets no limit.
+    /// The number of free inodes, or `None` if the file system has no limit.
     pub(crate) free_files: Option<u64>,
 }
 
-/// Reads the file system below `directory`, which need not exist yet.
+/// Inspects the file system that contains `directory`, which need not exist yet.
 pub(crate) fn read(directory: &Path) -> io::Result<Volume> {
     let path = existing(directory);
     let found = statfs(path)?;
@@ -50,14 +50,14 @@ pub(crate) fn keeper_bytes(data_dir: &Path) -> u64 {
     files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum()
 }
 
-/// Returns `directory`, or the nearest one above it that exists.
+/// Returns `directory`, or its nearest existing ancestor.
 pub(crate) fn existing(directory: &Path) -> &Path {
     directory.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"))
 }
 
-/// Tells a file system by its number, from `statfs(2)` and the kernel's `magic.h`.
+/// Identifies a file system by its magic number; see `statfs(2)` and the kernel's `magic.h`.
 fn kind(number: u64) -> (Keeps, Option<&'static str>) {
-    // Some numbers have their highest bit set, and come with a sign.
+    // Numbers with the highest bit set may be sign-extended.
     match number & 0xffff_ffff {
         0x0102_1994 => (Keeps::Nothing, Some("tmpfs")),
         0x8584_58f6 => (Keeps::Nothing, Some("ramfs")),

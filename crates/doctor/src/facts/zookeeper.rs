@@ -1,4 +1,4 @@
-//! ZooKeeper's servers: what each says of itself, and more of those on this machine.
+//! Queries the ZooKeeper servers, and inspects the files of those on this machine.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -14,13 +14,13 @@ use tls::Tls;
 use super::secure_port::{self, Failure};
 use super::volume::{self, Volume};
 
-/// Upper bound on one question to a server.
+/// The timeout for one query to a server.
 const ANSWER_WITHIN: Duration = Duration::from_millis(900);
 
 /// Upper bound on the size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Upper bound on the number of servers that are asked.
+/// The maximum number of servers that are queried.
 const SERVERS_MAX: usize = 16;
 
 /// Main class of a server. Its configuration file is the next argument.
@@ -32,26 +32,26 @@ pub(crate) struct Server {
     /// `HOST:PORT`
     pub(crate) address: String,
     pub(crate) srvr: Result<Srvr, Silence>,
-    /// The reason why TLS failed, if the server accepted the connection. Its state is unknown then.
+    /// The reason why TLS failed, if the server accepted the connection. The server's state is then unknown.
     pub(crate) tls_error: Option<String>,
-    /// True if this is taskd's keeper, which has no files of ZooKeeper.
+    /// True if the server is taskd's keeper, which has no ZooKeeper files.
     pub(crate) is_keeper: bool,
-    /// The settings with which the server runs, if it may tell them.
+    /// The server's effective settings, if it permits the `conf` command.
     pub(crate) conf: Option<ZooCfg>,
-    /// More about a server on this machine. None if it is elsewhere, or was not found.
+    /// The details of a server on this machine, or `None` if the server is remote or was not found.
     pub(crate) local: Option<Local>,
 }
 
-/// A server on this machine, by its files and its command.
+/// The configuration and JVM options of a server on this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Local {
     pub(crate) file: PathBuf,
     pub(crate) config: ZooCfg,
-    /// Largest size of Java's heap, in bytes.
+    /// The maximum size of the JVM heap, in bytes.
     pub(crate) heap_bytes: u64,
-    /// `jute.maxbuffer`, if the command sets it: the largest request, in bytes.
+    /// The maximum request size in bytes, if the command line sets `jute.maxbuffer`.
     pub(crate) request_bytes_max: Option<u64>,
-    /// Directories of the data, and of the log of writes if that is another one.
+    /// The volumes of `dataDir`, and of `dataLogDir` if that is a different directory.
     pub(crate) volumes: Vec<Volume>,
 }
 
@@ -91,12 +91,12 @@ async fn local(host: &str, port: u16) -> Option<Local> {
     tokio::time::timeout(ANSWER_WITHIN, read).await.ok()?.ok()?
 }
 
-/// Only an address of this machine can be bound.
+/// Returns true for an address of this machine, because only such an address can be bound.
 fn is_here(address: SocketAddr) -> bool {
     UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
-/// Finds the server that listens on `port`: a running one or, if it does not run, that of Debian's package.
+/// Finds the server that is configured for `port`: a running one, or else that of Debian's package.
 fn files(port: u16) -> Option<Local> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let running = processes.filter_map(|entry| {
@@ -106,7 +106,7 @@ fn files(port: u16) -> Option<Local> {
         let main = words.iter().position(|word| word == MAIN)?;
         let (options, command) = words.split_at_checked(main)?;
         let named = Path::new(command.get(1)?.as_ref()).to_owned();
-        // The server may run in a container, with files of its own. Only root can look there.
+        // The server may run in a container with its own file system, which only root can access.
         let (file, seen) = match named.strip_prefix("/") {
             Ok(path) => (named.clone(), process.join("root").join(path)),
             Err(_) => {
@@ -131,7 +131,7 @@ fn files(port: u16) -> Option<Local> {
     Some(with_volumes(found))
 }
 
-/// Reads a file of configuration. The name can come from any user's process, so that a device or a pipe is none.
+/// Reads a small configuration file. Rejects devices and pipes, because the path can come from any user's process.
 fn small(path: &Path) -> Option<String> {
     let found = fs::metadata(path).ok()?;
     let mut text = String::new();
@@ -140,7 +140,7 @@ fn small(path: &Path) -> Option<String> {
     Some(text)
 }
 
-/// Describes a server by its configuration and the options of its Java.
+/// Describes a server from its configuration and its JVM options.
 fn describe(file: PathBuf, text: &str, options: &str) -> Local {
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     // The options can come from any user's process, so no shell syntax may reach the parser.
@@ -168,7 +168,7 @@ fn with_volumes(mut found: Local) -> Local {
     found
 }
 
-/// Returns the machine's memory in `/proc/meminfo`.
+/// Returns the total memory in the contents of `/proc/meminfo`.
 fn memory_bytes(memory: &str) -> u64 {
     let line = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok())

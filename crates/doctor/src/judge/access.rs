@@ -40,7 +40,7 @@ pub(crate) fn access(settings: &Settings, directory: Option<&Directory>) -> Repo
     Report::of(CHECK, Vec::new(), found)
 }
 
-/// Judges the file with the node's credentials for ZooKeeper. `problem` is the reason why it cannot be used.
+/// Checks the node's ZooKeeper credentials file. `problem` is the reason why it cannot be used.
 pub(crate) fn credentials(file: &Path, problem: Option<Problem>) -> Report {
     let path = file.display();
     let finding = problem.map(|problem| {

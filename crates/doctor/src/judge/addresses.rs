@@ -1,4 +1,4 @@
-//! Whether this machine can hold virtual IPs, if it is meant to.
+//! Whether this machine can hold virtual IPs, if it is configured to.
 
 use std::path::Path;
 
@@ -8,19 +8,20 @@ use crate::facts::network::Network;
 use crate::facts::unit::Unit;
 use crate::report::{Finding, Report};
 
-/// How the next start of the node gets the right to change addresses.
+/// Whether the node will have the capabilities to change addresses at its next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// It has the right: from its unit, as root, or from `setcap`.
+    /// The node has them through its unit, as root, or through `setcap`.
     Given,
-    /// Its unit does not give the right.
+    /// The named unit does not grant them.
     NotInUnit(String),
-    /// The program lacks the right, and runs as a user other than root.
+    /// The named binary lacks them, and does not run as root.
     NotInProgram(String),
 }
 
 impl Right {
-    /// Finds the right in the unit, if the node has one. `in_program` says whether `setcap` has given it to the program.
+    /// Determines the capabilities from the node's unit, if it has one. `in_program` is true if `setcap` has given them to the
+    /// binary.
     pub(crate) fn of(unit: Option<&Unit>, is_root: bool, program: &Path, in_program: bool) -> Self {
         let Some(unit) = unit else {
             let is_given = is_root || in_program;

@@ -21,7 +21,7 @@ const NOT_ARCHIVED: &str =
     "this node cannot write to the archive, and history is lost when retention removes it";
 const SHARE: &str = "set archive.url on every node to the same S3 bucket or shared directory";
 
-/// The circumstances of this machine's node.
+/// Facts about the local node that the archive check needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Context<'a> {
     /// The ID and name of the user that the node runs as, if known.
@@ -59,7 +59,7 @@ pub(crate) fn archive(archive: &Archive, config: &Config, context: Context<'_>) 
             "no archive is configured, so finished tasks and their output are deleted when retention expires; \
              to keep them, set archive.url (see docs/guides/history.md)",
         ),
-        // The node may have the setting in its environment. The cluster's status reports members without an archive.
+        // The node may have the setting in its environment. The cluster status reports members without an archive.
         (Archive::Unknown | Archive::None, Some(reported)) => {
             Report::of(CHECK, Vec::new(), stored(&reported.url))
         }

@@ -1,7 +1,7 @@
-//! Whether the node's certificate lets it take part, and goes on doing so.
+//! Whether the node's certificate is valid and does not expire soon.
 //!
-//! The check of the configuration finds what keeps a node from starting: a key of another certificate, another CA, the
-//! certificate of another node or of a client.
+//! The configuration check reports problems that prevent startup: a mismatched key, the wrong CA, or the certificate of another
+//! node or of a client.
 
 use certificates::day;
 
@@ -10,12 +10,12 @@ use crate::report::{Finding, Report};
 
 const CHECK: &str = "certificate";
 const DAY_MS: u64 = 86_400_000;
-/// Time before the end of a certificate in which it should be renewed; a third of its time, if that is shorter.
+/// The remaining lifetime below which a certificate should be renewed, unless a third of its total lifetime is shorter.
 const RENEW_WITHIN_MS: u64 = 30 * DAY_MS;
-/// The same for a CA, whose renewal needs two rounds over all machines.
+/// The remaining lifetime below which a CA should be renewed, which takes two rounds over all machines.
 const RENEW_CA_WITHIN_MS: u64 = 90 * DAY_MS;
 
-/// Judges the validity periods of a certificate and its CAs.
+/// Checks the validity periods of a certificate and its CAs.
 pub(crate) fn certificate(found: &Certificate, now_ms: u64) -> Report {
     let findings = [lifetime(found, now_ms), intermediate(found, now_ms), ca(found, now_ms)];
     let fine = format!("{} is valid until {}", found.path.display(), day(found.expires_ms));
@@ -99,7 +99,7 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000_000;
 
-    /// A certificate of n1 that lasts for a year, of a CA that began `ca_days` before.
+    /// Returns a one-year certificate for n1, from a CA that was created `ca_days` earlier.
     fn sound(ca_days: u64) -> Certificate {
         let ca = Authority::new(NOW - ca_days * DAY_MS).unwrap();
         let issued = ca.issue(&Participant::Node("n1".parse().unwrap()), 365, NOW).unwrap();

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::facts::clock::Clock;
 use crate::report::{Finding, Report};
 
-/// The error that the kernel reports once nothing has synchronized its clock for hours. `timedatectl` takes the same value. The flag
-/// `STA_UNSYNC` says less: chrony leaves it set in some configurations.
+/// The error that the kernel reports once its clock has not been synchronized for hours. `timedatectl` uses the same threshold.
+/// The `STA_UNSYNC` flag is less reliable, because chrony leaves it set in some configurations.
 const UNSYNCHRONIZED: Duration = Duration::from_secs(16);
 
 pub(crate) fn clock(clock: &Clock) -> Report {
@@ -57,7 +57,7 @@ mod tests {
             in_container,
             zone_missing: None,
         };
-        // The error, whether it is a container; findings, fine ones, unchecked ones.
+        // Each row has the error, whether it is a container, and the numbers of findings, passed checks and skipped checks.
         for (error_ms, in_container, expected) in [
             (40, false, (0, 1, 0)),
             (15_999, false, (0, 1, 0)),

@@ -1,4 +1,4 @@
-//! Whether the nodes are well, and agree with each other. `cluster status` says the first; its sentence is taken over.
+//! Whether the cluster is healthy and its nodes are consistent. The health check reuses the summary of `taskd cluster status`.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(crate) fn cluster(status: &ClusterStatus) -> Report {
     Report::all(parts)
 }
 
-/// Reports that the node of this machine has ended. `file` is its configuration, and `unit` what starts it.
+/// Reports that the local node has stopped. `file` is its configuration file, and `unit` its systemd unit.
 pub(crate) fn down(file: &str, unit: Option<&str>) -> Report {
     let remedy = match unit {
         Some(unit) => {
@@ -68,7 +68,7 @@ fn health(status: &ClusterStatus) -> Report {
     Report::of("cluster", finding.into_iter().collect(), &status.summary)
 }
 
-/// Reports whether the cluster would survive an outage of ZooKeeper. Without a leader, the cluster's summary says so already.
+/// Reports whether the cluster would survive an outage of ZooKeeper. Skipped without a leader, which the summary already reports.
 fn failsafe(status: &ClusterStatus) -> Report {
     let failsafe = status.failsafe.as_ref().filter(|it| it.enabled && status.health != Health::NoLeader);
     let Some(failsafe) = failsafe else { return Report::default() };
@@ -124,7 +124,7 @@ fn releases(status: &ClusterStatus) -> Report {
     Report::of("releases", finding.into_iter().collect(), format!("every node runs {release}"))
 }
 
-/// Compares the machines of the members. Those of older releases say nothing about theirs.
+/// Compares the machines of the members. Members that run older releases do not report theirs.
 fn machines(status: &ClusterStatus) -> Report {
     let known: Vec<_> =
         status.members.iter().filter_map(|member| Some((&member.node, member.machine.as_ref()?))).collect();
@@ -149,7 +149,7 @@ fn zones(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
     })
 }
 
-/// Finds machines with one id. Nodes on one machine have the same boot as well.
+/// Finds different machines with the same machine ID. Nodes on one machine also share the boot ID, and are not reported.
 fn copies(known: &[(&NodeId, &MachineStatus)]) -> Option<Finding> {
     let mut ids: BTreeMap<&str, BTreeMap<&str, &NodeId>> = BTreeMap::new();
     for (node, machine) in known {

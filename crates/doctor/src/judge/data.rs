@@ -1,4 +1,4 @@
-//! Whether the data directory is fast, lasting, large enough, and the node's own.
+//! Whether the data directory is fast, durable and large enough, and belongs to this node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use crate::facts::directory::Directory;
 use crate::facts::volume::{Keeps, Volume};
 use crate::report::{Finding, Report};
 
-/// Free space below which a node is in danger: a single attempt may write 64 MiB of output, and there are several at a time.
+/// The recommended free space. Each attempt may write 64 MiB of output, and several run concurrently.
 const FREE_BYTES: u64 = 512 << 20;
 
-/// Free space below which attempts fail soon.
+/// The free space below which the finding is an error, because attempts will soon fail.
 const FREE_BYTES_LEAST: u64 = 64 << 20;
 
-/// Free files below which a node is in danger. An attempt has about ten.
+/// The recommended number of free inodes. An attempt uses about ten.
 const FREE_FILES: u64 = 10_000;
 
 /// Median time of a small synchronous write above which a disk is too slow. Spinning disks take 10 to 30 ms, a bad network disk
@@ -28,7 +28,7 @@ const SLOW: Duration = Duration::from_millis(150);
 pub(crate) struct Keeper {
     pub(crate) budget_bytes: u64,
     pub(crate) reserve_bytes: u64,
-    /// Size of its files.
+    /// The total size of the keeper's files.
     pub(crate) used_bytes: u64,
 }
 
@@ -46,7 +46,7 @@ pub const fn keeper_disk_bytes(data_bytes: u64) -> u64 {
     data_bytes.saturating_mul(2).saturating_add((16 + 64) << 20)
 }
 
-/// Judges the file system of a data directory.
+/// Checks the file system of a data directory.
 pub(crate) fn volume(volume: &Volume, keeper: Option<Keeper>) -> Report {
     let path = volume.path.display();
     let mut findings = Vec::new();
@@ -102,7 +102,7 @@ pub(crate) fn volume(volume: &Volume, keeper: Option<Keeper>) -> Report {
     Report::of("disk", findings, format!("{path} is on {kind} with {free} free"))
 }
 
-/// Judges the median time that a small write took until it was safe.
+/// Checks the median time that a small write took to become durable.
 pub(crate) fn speed(directory: &Path, median: Duration) -> Report {
     let path = directory.display();
     let took = format!("{:.1} ms", median.as_secs_f64() * 1_000.0);
@@ -122,7 +122,7 @@ pub(crate) fn speed(directory: &Path, median: Duration) -> Report {
     )
 }
 
-/// Judges rights and origin of a data directory. `user` is the id and name of the user as whom the node runs, if that is known.
+/// Checks the owner and origin of a data directory. `user` is the ID and name of the node's user, if known.
 pub(crate) fn directory(found: &Directory, user: Option<(u32, &str)>) -> Report {
     const CHECK: &str = "data directory";
     let path = found.path.display();

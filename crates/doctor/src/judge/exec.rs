@@ -15,7 +15,7 @@ pub(crate) struct TaskUser {
     pub(crate) account: Result<Option<Account>, String>,
 }
 
-/// Judges the users of tasks. `node` is the ID and name of the node's user, if known.
+/// Checks the users that tasks run as. `node` is the ID and name of the node's user, if known.
 pub(crate) fn users(users: &[TaskUser], node: Option<(u32, &str)>, has_submitters: bool) -> Report {
     if users.is_empty() {
         return Report::default();
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn unusable_and_privileged_users_are_found() {
         let (root, service) = (Some((0, "root")), Some((998, "taskd")));
-        // Whether it is `exec.user`, its ID, the node's user, whether there are submitters.
+        // Each row has: whether the user is `exec.user`, its ID, the node's user, whether there are submitters, and the finding.
         for (is_default, uid, node, has_submitters, expected) in [
             (true, Some(997), root, true, None),
             (true, Some(997), None, true, None),

@@ -5,19 +5,19 @@ use node_config::{Config, PidNamespace};
 use crate::facts::daemon::Daemon;
 use crate::report::{Finding, Report};
 
-/// Number of open files that every node needs, whatever serves it: what a shell gives by default.
+/// The minimum limit on open files for any node, which equals a shell's default.
 const FILES: u64 = 1_024;
 
 /// Number of processes that a node needs besides those of its tasks.
 const PROCESSES: u64 = 64;
 
-/// Number of processes for each slot: an attempt has an init, a shim and what it starts itself.
+/// The number of processes per slot: an attempt has an init process, a shim and its own processes.
 const PROCESSES_PER_SLOT: u64 = 8;
 
 pub(crate) fn limits(daemon: &Daemon, config: &Config) -> Report {
     let mut findings = Vec::new();
     let connections = u64::try_from(config.node.connections_max).unwrap_or(u64::MAX);
-    // A service gets what its unit says. In a shell, 1,024 is usual, and enough to try taskd.
+    // A service can set its limit in its unit. In a shell, the usual 1,024 is enough to try taskd.
     let wanted = if daemon.in_service { FILES.max(connections) } else { FILES };
     let Daemon { pid, open_files, processes, .. } = daemon;
     let raise = |setting: &str, value: &str, flag: &str| {

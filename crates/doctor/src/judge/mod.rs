@@ -1,4 +1,4 @@
-//! Judgements: pure functions from facts and settings to findings.
+//! The checks: pure functions from facts and settings to findings.
 
 pub(crate) mod access;
 pub(crate) mod addresses;
@@ -20,7 +20,7 @@ pub(crate) mod zookeeper;
 use crate::report::{Finding, Report};
 use crate::settings::Settings;
 
-/// Judges the node's configuration file, as `taskd config check` does.
+/// Checks the node's configuration file, as `taskd config check` does.
 pub(crate) fn configuration(settings: &Settings) -> Report {
     const CHECK: &str = "configuration";
     let name = settings.name();

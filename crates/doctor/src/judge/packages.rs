@@ -1,4 +1,4 @@
-//! Whether Debian's package `taskd` is in the way.
+//! Whether Debian's conflicting `taskd` package is installed.
 
 use crate::report::{Finding, Report};
 

@@ -31,7 +31,7 @@ struct Fault {
     severity: Severity,
     /// Completes "PATH is …".
     state: String,
-    /// The consequence, with `{}` in place of the protected things.
+    /// The consequence, with `{}` in place of the names of the protected files.
     impact: String,
     /// The hint, with `{}` in place of the paths.
     hint: String,
@@ -94,7 +94,7 @@ pub(super) fn quoted(path: &str) -> String {
     if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
-/// Returns the finding's ID for a confidential file that others can read, what they can do with it, and the step after `chmod`.
+/// Returns the finding ID for a confidential file that others can read, the consequence, and the step that must follow `chmod`.
 fn disclosure(kind: Kind) -> Option<(&'static str, &'static str, &'static str)> {
     Some(match kind {
         Kind::NodeKey => (
@@ -129,7 +129,7 @@ impl Judge<'_> {
     fn faults<'r>(&self, resolved: &'r Resolved) -> Vec<(&'r Path, Fault)> {
         let Resolved { protected, parents, target } = resolved;
         let kind = protected.kind;
-        // These are only looked for; the node neither reads nor creates them.
+        // These files are optional, and the node neither reads nor creates them.
         if target.is_err() && matches!(kind, Kind::CaKey | Kind::ClientKey | Kind::KeyStore) {
             return Vec::new();
         }
@@ -148,8 +148,8 @@ impl Judge<'_> {
         }
         match target {
             Ok(entry) => {
-                // Every user may connect to the socket, and the access rules decide. In a sticky data directory, other users cannot
-                // replace the node's files.
+                // Every user may connect to the socket, subject to the access rules. In a sticky data directory, other users
+                // cannot replace the node's files.
                 let is_shared = kind == Kind::Socket || (kind == Kind::Data && entry.mode & STICKY != 0);
                 let found = [
                     protected.check_owner.then(|| self.foreign(kind, entry)).flatten(),

@@ -12,7 +12,7 @@ const LISTED_MAX: usize = 8;
 /// Upper bound on a printed value, in bytes.
 const VALUE_BYTES_MAX: usize = 200;
 
-/// Judges the `changes` to `file` that the node with this `pid` has not applied. `unit` is the unit that runs the node.
+/// Reports the `changes` to `file` that the node with this `pid` has not applied. `unit` is the unit that runs the node.
 pub(crate) fn running(changes: &[Change], file: &str, pid: u32, unit: Option<&str>) -> Report {
     let finding = (!changes.is_empty()).then(|| {
         let mut listed: Vec<_> = changes.iter().take(LISTED_MAX).map(describe).collect();

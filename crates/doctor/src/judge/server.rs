@@ -1,4 +1,4 @@
-//! Whether a ZooKeeper server on this machine has the memory and the disk for taskd's log, and whether strangers can change it.
+//! Whether a local ZooKeeper server has enough memory and disk space for the task log, and whether other clients can modify it.
 
 use ensemble::Plan;
 use node_config::{Config, Coordination};
@@ -8,16 +8,16 @@ use crate::facts::volume::{Keeps, Volume};
 use crate::facts::zookeeper::{Local, Server};
 use crate::report::{Finding, Report};
 
-/// Free space below which a server is in danger: it writes a log file of up to 1 GiB, and then the next one.
+/// The recommended free space. A server writes a log file of up to 1 GiB before it starts the next one.
 const FREE_BYTES: u64 = 1 << 30;
 
 /// ZooKeeper's default of `jute.maxbuffer`, in bytes.
 const REQUEST_BYTES: u64 = 0xf_ffff;
 
-/// The directory of ZooKeeper's example, which machines empty at each boot.
+/// The data directory in ZooKeeper's example configuration, which is emptied at each boot.
 const EXAMPLE: &str = "/tmp/zookeeper";
 
-/// Judges the servers that run here. Those elsewhere keep their files to themselves.
+/// Checks the local servers, and reports remote ones as unchecked because their files cannot be read.
 pub(crate) fn servers(servers: &[Server], config: &Config) -> Report {
     const CHECK: &str = "ZooKeeper's servers";
     let here: Vec<_> =
@@ -41,7 +41,7 @@ pub(crate) fn servers(servers: &[Server], config: &Config) -> Report {
     report
 }
 
-/// Returns the servers that are `wrong`: their addresses in words, and the first of them.
+/// Returns the addresses of the servers that satisfy `wrong`, formatted as a list, and the first of these servers.
 fn those<'a>(here: &[(&str, &'a Local)], wrong: impl Fn(&Local) -> bool) -> Option<(String, &'a Local)> {
     let found: Vec<_> = here.iter().filter(|(_, local)| wrong(local)).collect();
     let (_, first) = found.first()?;
@@ -91,7 +91,7 @@ fn requests(here: &[(&str, &Local)]) -> Option<Finding> {
     ))
 }
 
-/// Finds servers whose data is gone after a restart of the machine.
+/// Finds servers whose data does not survive a reboot.
 fn lost(here: &[(&str, &Local)]) -> Option<Finding> {
     let is_lost = |volume: &&Volume| volume.keeps == Keeps::Nothing || volume.path.starts_with(EXAMPLE);
     let (at, local) = those(here, |local| local.volumes.iter().any(|volume| is_lost(&volume)))?;
@@ -123,8 +123,8 @@ fn full(here: &[(&str, &Local)]) -> Option<Finding> {
     ))
 }
 
-/// Judges who may change the cluster's data in ZooKeeper. `exposed` are the nodes that every client may change. `has_rules` is true if
-/// taskd keeps anybody out.
+/// Checks the ACLs of the cluster's data in ZooKeeper. `exposed` lists the znodes that every client can modify. `has_rules` is
+/// true if taskd restricts access.
 pub(crate) fn exposure(exposed: &[String], settings: &Coordination, has_rules: bool) -> Report {
     const CHECK: &str = "ZooKeeper's ACLs";
     let finding = match exposed.first() {

@@ -1,4 +1,4 @@
-//! Whether the node's unit lets tasks live through a restart, and the node come back after a crash.
+//! Whether the node's systemd unit lets tasks survive a restart, and restarts the node after a crash.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use node_config::{Config, OnStop, VipBackend};
 use crate::facts::unit::Unit;
 use crate::report::{Finding, Report};
 
-/// Time that systemd waits for a stop if the unit does not say it.
+/// The default stop timeout of systemd.
 const STOP_WITHIN: Duration = Duration::from_secs(90);
 
 pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
@@ -124,7 +124,7 @@ mod tests {
         let mut endless = config.clone();
         (endless.tasks.drain_deadline, endless.stop.deadline) = (Duration::MAX, Duration::MAX);
         assert_eq!(ids(&drains, &endless), ["unit-stops-early"]);
-        // Whoever ends tasks at each stop anyway loses nothing by the default mode.
+        // The default `KillMode` is harmless if the node terminates its tasks on every stop anyway.
         let ends = ours.replace("--on-stop leave", "").replace("KillMode=process\n", "");
         assert_eq!(ids(&ends, &config), [""; 0]);
         config.vip.backend = VipBackend::Auto;

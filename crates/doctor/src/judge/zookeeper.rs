@@ -1,4 +1,4 @@
-//! Whether the ensemble survives the loss of a server, and its servers fit the nodes' configuration.
+//! Whether the ensemble tolerates the loss of a server, and its settings are compatible with the nodes' configuration.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use node_config::Config;
 use crate::facts::zookeeper::Server;
 use crate::report::{Finding, Report};
 
-/// Last step of a remedy that changes the files of servers. One after the other, they keep their majority.
+/// The last step of a hint that changes the servers' files. A rolling restart preserves the quorum.
 pub(super) const RESTART: &str = "then restart the servers one at a time with systemctl restart zookeeper";
 
-/// Judges the servers as one ensemble. `members` is the number of nodes, if that is known.
+/// Checks the servers as one ensemble. `members` is the number of nodes, or 0 if it is unknown.
 pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
     const CHECK: &str = "ZooKeeper";
     if servers.iter().any(|server| server.is_keeper) {
@@ -33,7 +33,7 @@ pub(crate) fn ensemble(servers: &[Server], members: usize) -> Report {
         found.map(|server| server.address.clone()).collect::<Vec<_>>()
     };
     let (leaders, alone) = (with(Mode::Leader), with(Mode::Standalone));
-    // A follower has a leader, also where the nodes do not name that one. A server alone serves nobody else's nodes.
+    // A follower implies a leader, even if the nodes do not list it. Standalone servers count only if all servers are standalone.
     let has_majority =
         !leaders.is_empty() || !with(Mode::Follower).is_empty() || servers.len() == alone.len();
     let mut findings = tls(servers).into_iter().chain(down(servers, has_majority)).collect::<Vec<_>>();
@@ -111,7 +111,7 @@ fn tls(servers: &[Server]) -> Option<Finding> {
     })
 }
 
-/// Reports servers that do not serve. `serves` is true if others do, as a majority.
+/// Reports the servers that are not serving. `serves` is true if the others form a quorum.
 fn down(servers: &[Server], serves: bool) -> Option<Finding> {
     let state = |server: &Server| match &server.srvr {
         _ if server.tls_error.is_some() => None,
@@ -152,7 +152,7 @@ fn down(servers: &[Server], serves: bool) -> Option<Finding> {
     })
 }
 
-/// Says how `servers` come to serve, of which `down` is the first that does not.
+/// Returns the hint for restoring `servers`. `down` is the first one that is not serving.
 fn remedy(servers: &[Server], down: &Server) -> String {
     // `--check` reads the members from ZooKeeper's files, which this machine may not have.
     let hosts: Vec<_> = servers.iter().map(|server| host_and_port(&server.address)).collect();
@@ -162,7 +162,7 @@ fn remedy(servers: &[Server], down: &Server) -> String {
         true => format!("taskd coordination setup --check --members {}", members.join(",")),
         false => "taskd coordination setup --check".to_owned(),
     };
-    // Servers that run and do not find each other gain nothing from a start.
+    // Starting a server does not help if all are running but cannot form a quorum.
     let stopped = servers.iter().find(|server| server.srvr == Err(Silence::Refused));
     match stopped.or_else(|| down.srvr.is_err().then_some(down)) {
         Some(stopped) => {
@@ -182,16 +182,16 @@ fn host_and_port(address: &str) -> (&str, &str) {
     address.rsplit_once(':').unwrap_or((address, "2181"))
 }
 
-/// Reports a number of servers that survives less than it could.
+/// Reports an ensemble with a single server or an even number of servers.
 fn count(servers: &[Server], is_alone: bool, members: usize) -> Option<Finding> {
-    // The servers know all of them, and the nodes may name only some.
+    // Prefer the servers' own member list, because the nodes may list only some of them.
     let voting = |server: &Server| {
         let peers = server.conf.as_ref().or(server.local.as_ref().map(|local| &local.config))?.peers();
         Some(peers.iter().flatten().filter(|(_, peer)| peer.votes).count()).filter(|count| *count > 0)
     };
     let count = servers.iter().find_map(voting).unwrap_or(servers.len());
     if count == 1 || is_alone {
-        // One machine is not highly available, whatever serves it.
+        // A single node is not highly available anyway, so a single server is reported only for several nodes.
         let [only] = servers else { return None };
         return (members > 1).then(|| {
             Finding::warning(
@@ -218,12 +218,12 @@ more => format!("{more} failures"),
     })
 }
 
-/// True for versions before 3.6.
+/// Returns true for versions before 3.6.
 fn is_old(version: &str) -> bool {
     matches!(numbers(version)[..], [major, minor, ..] if (major, minor) < (3, 6))
 }
 
-/// True for the supported versions that have ZOOKEEPER-4785 or ZOOKEEPER-4925.
+/// Returns true for the supported versions that are affected by ZOOKEEPER-4785 or ZOOKEEPER-4925.
 fn can_lose_writes(version: &str) -> bool {
     matches!(numbers(version)[..], [3, 6 | 7, ..] | [3, 8, 0..=3, ..] | [3, 9, 0 | 1 | 3, ..])
 }
@@ -232,10 +232,10 @@ fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
-/// Judges whether the servers' timing fits that of the nodes.
+/// Checks that the servers' timing is compatible with that of the nodes.
 pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
     const CHECK: &str = "ZooKeeper's timing";
-    // Debian's ZooKeeper takes 3 s if its file says nothing.
+    // Debian's ZooKeeper uses a tick of 3 s if its file does not set one.
     let told = servers.iter().find_map(|server| {
         let conf = server.conf.as_ref().or(server.local.as_ref().map(|local| &local.config))?;
         Some((server, conf, Duration::from_millis(conf.number("tickTime").unwrap_or(3_000))))
@@ -275,7 +275,7 @@ pub(crate) fn timing(servers: &[Server], config: &Config) -> Report {
         });
     }
     let limit = |name: &str, ticks: u32| {
-        // -1 stands for the default.
+        // A value of -1 selects the default.
         conf.number(name).map_or(tick.saturating_mul(ticks), Duration::from_millis)
     };
     let (least, most) = (limit("minSessionTimeout", 2), limit("maxSessionTimeout", 20));
@@ -367,7 +367,7 @@ mod tests {
         let three = [serves(1, Leader), serves(2, Follower), serves(3, Follower)];
         let refused = || server(3, Err(Silence::Refused));
         let old = server(3, Ok(Srvr::Serves { version: "3.5.9".to_owned(), mode: Follower, zxid: 1 }));
-        // Servers, nodes, what is found.
+        // Each row has the servers, the number of nodes, and the expected findings.
         let rows: [(&[Server], usize, &[&str]); 9] = [
             (&three, 3, &[]),
             (&three[..2], 3, &["zookeeper-even"]),
@@ -398,7 +398,7 @@ mod tests {
         assert!(remedy.ends_with("taskd coordination setup --check --members a,b,c"), "{remedy}");
         let keeper = Server { is_keeper: true, ..serves(1, Standalone) };
         assert_eq!(ids(&ensemble(&[keeper], 3)), [""; 0]);
-        // The nodes name one server of three.
+        // The nodes list only one of the three voting servers.
         let conf = ZooCfg::parse("server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2\nserver.4=d:1:2:observer\n");
         let one = Server { conf: Some(conf), ..serves(1, Follower) };
         assert_eq!(ids(&ensemble(&[one], 3)), [""; 0]);
