@@ -1,4 +1,4 @@
-//! The archive: storage that fails, members that do not share it, and missing history.
+//! Problems of the archive: failing storage, members that do not share it, and missing history.
 //!
 //! Tasks run without the archive, so a brief failure is only a note. So is missing output, which any submitter can cause by
 //! writing more than a node can keep until it is uploaded. The intermediate states of a rolling restart that adds the archive are
@@ -103,7 +103,7 @@ fn corrupt_files(input: &StatusInput) -> BTreeSet<&String> {
     configured(input).flat_map(|(_, archive)| &archive.corrupt_files).collect()
 }
 
-/// Reports that nothing is archived yet.
+/// Reports that archiving starts only after the upgrade is finished.
 fn awaits_upgrade(input: &StatusInput) -> Finding {
     let can_finish = input.members.iter().all(|member| member.level.unwrap_or(FIRST) >= THIRD);
     let remedy = if can_finish {

@@ -1,4 +1,4 @@
-//! The condition of one node, as it describes itself: its activity besides running, and the remedy. Pure.
+//! Describes the local node's condition if it is not running normally, with a hint.
 
 use proto::finding::Advice;
 use proto::message::{UPGRADE_HINT, rejoin_error};
@@ -54,7 +54,7 @@ pub(crate) fn coordination_remedy(service: &Service) -> String {
     format!("{check} {}{command}", and(&targets))
 }
 
-/// Describes what this node is busy with or suffers from. `None` if it simply runs.
+/// Describes this node's current transition or problem. Returns `None` if it is running normally.
 pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
     let own = &input.own;
     let condition = |kind, words: String, remedy: Option<String>| Some(Condition { kind, words, remedy });
@@ -101,7 +101,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         return Some(condition);
     }
     let service = name(&input.service);
-    // "No session" is implied by joining again, and the servers' states say why.
+    // Omit a "no session" error: rejoining implies it, and the servers' states show the cause.
     let error = own.trouble.as_deref().and_then(rejoin_error);
     let trouble = error.map(|trouble| format!(": {trouble}")).unwrap_or_default();
     match &input.link {
@@ -282,7 +282,7 @@ fn starting(own: &Own, input: &StatusInput) -> Option<Condition> {
                 count => format!("; {count} attempts failed"),
             };
             let servers = servers(&input.service);
-            // The servers' present states say more than the last error.
+            // The servers' current states are more informative than the last error.
             let last = own.trouble.as_ref().filter(|_| servers.is_empty() && own.joins_failed > 0);
             let failed =
                 last.map_or_else(|| failed.clone(), |trouble| format!("{failed} (last error: {trouble})"));

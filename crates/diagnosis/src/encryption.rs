@@ -1,4 +1,4 @@
-//! Encryption between the members: who lacks it, which step comes next, and which certificate expires soon.
+//! Encryption between the members: missing certificates, the next step of a TLS rollout, and expiring certificates.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -70,8 +70,8 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
     found
 }
 
-/// Describes the next step of a cluster that is on its way to encrypted connections. `None` if it has arrived, or if somebody lacks
-/// a certificate.
+/// Describes the next step of a TLS rollout. Returns `None` if the rollout is complete, or if a member lacks a usable
+/// certificate.
 pub(crate) fn next_step(input: &StatusInput) -> Option<String> {
     let mut at: BTreeMap<usize, Vec<&NodeId>> = BTreeMap::new();
     let is_member = |address: &String| input.members.iter().any(|member| member.address == *address);

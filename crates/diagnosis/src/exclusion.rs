@@ -22,7 +22,7 @@ pub(crate) fn own(input: &StatusInput) -> Option<&Excluded> {
     input.excluded.iter().find(|excluded| excluded.is_own)
 }
 
-/// Reports that the responding node cannot query the leader because it is excluded. `None` if that is not the case.
+/// Reports that the responding node cannot query the leader because it is excluded, or returns `None` if it is not.
 pub(crate) fn cut_off(input: &StatusInput) -> Option<Finding> {
     let Excluded { node, problem, remedy, .. } = own(input)?;
     let leader = input.leader.as_ref().filter(|leader| leader.node != *node && leader.serving)?;

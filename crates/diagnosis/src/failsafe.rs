@@ -32,14 +32,14 @@ pub fn failsafe_status(mut status: FailsafeStatus, present: &[&NodeId], has_lead
 
 /// Returns the state of failsafe mode, taking the members' responses into account.
 pub(crate) fn status(input: &StatusInput) -> Option<FailsafeStatus> {
-    // Only the leader has a current list of the members, unless they were asked.
+    // Unless the members were queried, only the leader has a current list of them.
     let is_current = input.asked || input.serving_leader().is_some_and(|(leader, _)| *leader == input.node);
     let present = input.members.iter().filter(|member| is_current && member.phase != UNREACHABLE);
     let present: Vec<_> = present.map(|member| &member.node).collect();
     Some(failsafe_status(input.failsafe.clone()?, &present, input.serving_leader().is_some()))
 }
 
-/// Returns true if promises are currently keeping virtual IPs or attempts.
+/// Returns true if promises currently protect virtual IPs or attempts.
 fn is_working(input: &StatusInput) -> bool {
     input.failsafe.as_ref().is_some_and(|status| status.active && status.problem.is_none())
 }
@@ -50,7 +50,7 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
     let is_relevant = is_outage && input.rollback.is_none() && input.own.ending.is_none();
     let Some(status) = status(input).filter(|_| is_relevant) else { return finding };
     if status.enabled && status.roster.is_empty() {
-        // A node that has not joined the roster knows nothing about the other nodes' promises.
+        // A node that has not joined the roster has no information about the other nodes' promises.
         return finding;
     }
     let lost = "so virtual IPs are removed, and running tasks continue only until their fence expires";
@@ -79,7 +79,7 @@ pub(crate) fn during_outage(input: &StatusInput, mut finding: Finding) -> Findin
                  nothing fails over"
                     .to_owned()
             } else {
-                // Only the holder knows why its requests fail, for example because it cannot reach a third node.
+                // Only the holder can report why its requests fail, for example because it cannot reach a third node.
                 "failsafe mode is not active, so check the status on the nodes that had virtual IPs or running tasks"
                     .to_owned()
             }

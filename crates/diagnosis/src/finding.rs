@@ -1,4 +1,4 @@
-//! A problem with its remedy: the result of every check.
+//! A problem with a hint, which is the result type of every check.
 
 use proto::NodeId;
 use proto::status::Condition;
@@ -7,7 +7,7 @@ use crate::message::advises_waiting;
 use crate::phrases::about;
 use crate::remedy::Remedy;
 
-/// A problem of the cluster, and the way to solve it.
+/// A problem of the cluster, and a hint for solving it.
 pub(crate) struct Finding {
     pub(crate) words: String,
     pub(crate) remedy: Option<Remedy>,
@@ -26,7 +26,7 @@ impl Finding {
     }
 }
 
-/// Converts the description that a member has given of itself into a problem with its remedy.
+/// Converts the condition that a member has reported into a finding that names the member.
 pub(crate) fn of_member(node: &NodeId, condition: &Condition) -> Finding {
     Finding {
         words: about(node.as_str(), &condition.words),
@@ -34,7 +34,7 @@ pub(crate) fn of_member(node: &NodeId, condition: &Condition) -> Finding {
     }
 }
 
-/// Adds "on NODE:" to advice that has to be followed on that machine. Advice to wait stays as it is.
+/// Prefixes a hint with "on NODE:", unless it only advises waiting.
 pub(crate) fn on(node: &NodeId, remedy: &str) -> String {
     if advises_waiting(remedy) { remedy.to_owned() } else { format!("on {node}: {remedy}") }
 }

@@ -1,4 +1,4 @@
-//! Health checks of one node. Each returns a sentence: `Ok` if the check passes, `Err` if it fails.
+//! Health checks of one node. Each returns a one-line message: `Ok` if the check passes, `Err` if it fails.
 
 use crate::condition::own_condition;
 use crate::input::{Link, StatusInput, TermState};
@@ -14,8 +14,8 @@ pub fn is_live(input: &StatusInput) -> Result<String, String> {
 
 /// Checks that this node has joined the cluster and is neither stopping nor blocked.
 ///
-/// A node that has lost its connection for a moment stays ready: it is still a member, and clients learn from it what is wrong.
-/// A node whose session has expired stays ready while failsafe mode is active, so that load balancers still forward workers' syncs.
+/// A briefly disconnected node stays ready, because it is still a member and can report the problem to clients. A node whose
+/// session has expired stays ready while failsafe mode is active, so that load balancers still forward workers' syncs.
 pub fn is_ready(input: &StatusInput) -> Result<String, String> {
     let has_joined = matches!(input.link, Link::Connected | Link::Lost(_));
     let is_running = input.own.ending.is_none() && input.own.wedged.is_none();

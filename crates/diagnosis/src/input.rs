@@ -1,4 +1,4 @@
-//! A node's knowledge at one moment, as plain data: the only input of the status sentences.
+//! A snapshot of a node's view of the cluster as plain data, which is the only input of the diagnosis.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use proto::status::{
 };
 use proto::{Epoch, NodeId};
 
-/// Everything that this node knows about the cluster when it is asked for the status. Durations count from that moment.
+/// This node's view of the cluster at the time of a status request. Durations are relative to that time.
 #[derive(Clone, Debug)]
 pub struct StatusInput {
     /// The node that responds.
     pub node: NodeId,
     /// This node's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// True if the other members were asked for their state too.
+    /// True if the other members were also queried for their state.
     pub asked: bool,
     /// State of this node.
     pub own: Own,
@@ -28,27 +28,27 @@ pub struct StatusInput {
     pub link: Link,
     /// The node that is recorded as the leader in ZooKeeper.
     pub leader: Option<Holder>,
-    /// The member that itself reports to serve as the leader, and its epoch.
+    /// The member that reports itself as the serving leader, and its epoch.
     pub serving: Option<(NodeId, Epoch)>,
     /// Time for which no leader has been recorded.
     pub leaderless_for: Option<Duration>,
     /// The candidates, in the order in which they would lead.
     pub line: Vec<InLine>,
-    /// Reason why no node can become the leader until a person acts.
+    /// The reason why no node can become the leader until an operator intervenes.
     pub obstacle: Option<Advice>,
     /// Unresolved rollback of the cluster's state.
     pub rollback: Option<Rollback>,
-    /// Reason why this node cannot write the present epoch to its disk.
+    /// The reason why this node cannot write the current epoch to its disk.
     pub unrecorded: Option<String>,
     /// One row for each member.
     pub members: Vec<MemberStatus>,
-    /// Objections from members that do not respond, by their addresses.
+    /// The reasons why queries to members were rejected, by member address.
     pub refusals: BTreeMap<String, String>,
     /// Members that the others deny, or that lack required TLS.
     pub excluded: Vec<Excluded>,
-    /// Reason why everybody can use the cluster's data in ZooKeeper although nodes have credentials, and what to do.
+    /// The reason why every ZooKeeper client can access the cluster's data although the nodes have credentials, with a hint.
     pub exposed: Option<Advice>,
-    /// Number that stands for the newest features which the cluster may use. It rises when an upgrade is finished.
+    /// The cluster's feature level, which increases when an upgrade is finished.
     pub level: u32,
     /// Attempts on lost nodes that wait for their fence to expire.
     pub fences: Vec<FenceStatus>,
@@ -64,7 +64,7 @@ pub struct StatusInput {
     pub stalled_work: Option<StalledWork>,
     /// Problems of notification targets, as the leader reports them.
     pub notification_problems: Vec<TargetProblem>,
-    /// Nodes that were members and are absent now. Empty if the leader did not answer.
+    /// Former members that are now absent. Empty if the leader did not respond.
     pub absent: Vec<AbsentNode>,
     /// Absent nodes whose heartbeats still reach the leader.
     pub sessionless: Vec<NodeId>,
@@ -86,7 +86,7 @@ pub struct StatusInput {
     pub timing: Timing,
     /// The coordination service.
     pub service: Service,
-    /// Systemd unit of the daemon, if this one has been started by systemd.
+    /// The daemon's systemd unit, if it was started by systemd.
     pub unit: Option<String>,
 }
 
@@ -125,10 +125,10 @@ pub struct Rollback {
     pub resumes_in: Option<Duration>,
 }
 
-/// State of virtual IPs, as sentences ready to be shown.
+/// Messages about the state of the virtual IPs.
 #[derive(Clone, Debug, Default)]
 pub struct Vips {
-    /// Virtual IP services that are down or blocked, each with a remedy.
+    /// Virtual IP services that are down or blocked, each with a hint.
     pub findings: Vec<VipProblem>,
     /// Remarks that are not problems.
     pub notes: Vec<String>,
@@ -147,7 +147,7 @@ pub struct VipProblem {
     pub command: Option<String>,
 }
 
-/// State of the answering node itself.
+/// State of the responding node.
 #[derive(Clone, Debug, Default)]
 pub struct Own {
     /// True if this node may lead.
@@ -158,9 +158,9 @@ pub struct Own {
     pub joins_failed: u32,
     /// Reason why this node cannot join or lead at the moment.
     pub trouble: Option<String>,
-    /// Problem that a person has to solve before this node can join, and what to do.
+    /// A problem that an operator must solve before this node can join, with a hint.
     pub barrier: Option<Advice>,
-    /// The stop of this node, once it has begun.
+    /// The shutdown of this node, if it has started.
     pub ending: Option<EndingFor>,
     /// The component that blocks its thread, if any.
     pub wedged: Option<WedgedFor>,
@@ -168,8 +168,8 @@ pub struct Own {
     pub term: Option<OwnTerm>,
 }
 
-/// An activity that a node has to finish before it can lead, such as joining the cluster.
-/// The display name of each variant completes the phrase "the node is".
+/// A long-running step of a node's startup, recovery or shutdown, such as joining the cluster. The display name of each variant
+/// completes the phrase "the node is".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum Work {
     /// Starting the embedded keeper.
@@ -204,14 +204,14 @@ pub enum Work {
     StopKeeper,
 }
 
-/// A stop of this node that has begun.
+/// A shutdown of this node that is in progress.
 #[derive(Clone, Debug)]
 pub struct EndingFor {
-    /// Time since the stop began.
+    /// Time since the shutdown started.
     pub since: Duration,
     /// Time until the process exits at the latest.
     pub left: Duration,
-    /// The failure that caused the stop; `None` if it was requested.
+    /// The failure that caused the shutdown, or `None` if it was requested.
     pub failure: Option<String>,
 }
 
@@ -228,7 +228,7 @@ pub struct WedgedFor {
     pub left: Duration,
 }
 
-/// This node's own term as the elected leader, while it lasts.
+/// This node's current term as the elected leader.
 #[derive(Clone, Debug)]
 pub struct OwnTerm {
     /// Epoch of the term.
@@ -242,7 +242,7 @@ pub struct OwnTerm {
 pub enum TermState {
     /// The leader serves requests.
     Serving,
-    /// The new leader reads the task log. If that takes longer than `left`, it resigns.
+    /// The new leader is reading the task log. It resigns if it makes no progress for `left`.
     Recovering {
         /// Time until the deadline of this state.
         left: Duration,
@@ -254,7 +254,7 @@ pub enum TermState {
         /// Time until the deadline of this state.
         left: Duration,
     },
-    /// The leader resigns.
+    /// The leader is resigning.
     Resigning {
         /// Reason for the resignation.
         why: String,
@@ -290,17 +290,17 @@ pub enum Link {
 /// The node that is recorded as the leader in ZooKeeper.
 #[derive(Clone, Debug)]
 pub struct Holder {
-    /// Id of the node.
+    /// ID of the node.
     pub node: NodeId,
     /// `HOST:PORT` of the node.
     pub address: String,
     /// Epoch of the node's term.
     pub epoch: Epoch,
-    /// True if the node serves as the leader, as far as is known without asking it.
+    /// True if the node appears to be serving, based on the information that is available without querying it.
     pub serving: bool,
     /// Time since this node learned of the election.
     pub known_for: Duration,
-    /// Time for which the recorded leader has not answered this node.
+    /// Time for which the recorded leader has not responded to this node.
     pub silent_for: Option<Duration>,
     /// True if the leader reports in ZooKeeper that it cannot reach all members.
     pub misses_members: bool,
@@ -309,20 +309,20 @@ pub struct Holder {
 /// A candidate for the leadership. Candidates are listed in the order in which they would lead.
 #[derive(Clone, Debug)]
 pub struct InLine {
-    /// Id of the candidate.
+    /// ID of the candidate.
     pub node: NodeId,
     /// Remaining time for which the candidate may not lead, after it failed as the leader.
     pub held_down: Option<Duration>,
     /// Time until the candidate may claim the leadership.
     pub claims_in: Option<Duration>,
-    /// Number of consecutive failures as the leader, and the reason of the newest.
+    /// Number of consecutive failed terms, and the reason for the latest failure.
     pub failed: Option<(u32, String)>,
 }
 
 /// A node that has joined the cluster several times within a short time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flapping {
-    /// Id of the node.
+    /// ID of the node.
     pub node: NodeId,
     /// Number of joins within `span`, not counting the first.
     pub again: usize,
@@ -330,7 +330,7 @@ pub struct Flapping {
     pub span: Duration,
 }
 
-/// Timeouts and intervals that the sentences refer to.
+/// Timeouts and intervals that the messages refer to.
 #[derive(Clone, Debug)]
 pub struct Timing {
     /// The granted session timeout; before a session exists, the requested one.
@@ -356,7 +356,7 @@ pub struct Service {
     pub hosts: String,
     /// ZooKeeper path under which the cluster keeps its data.
     pub root: String,
-    /// State of each server. Empty if the servers were not asked.
+    /// State of each server. Empty if the servers were not queried.
     pub servers: Vec<ServerStatus>,
 }
 
@@ -375,7 +375,7 @@ impl StatusInput {
         if let Some((node, epoch)) = &self.serving {
             return Some((node, *epoch));
         }
-        // If the members were not asked, the recorded leader has to do.
+        // If the members were not queried, fall back to the recorded leader.
         let leader = self.leader.as_ref()?;
         let told = !self.asked && self.is_connected() && leader.serving && leader.node != self.node;
         told.then_some((&leader.node, leader.epoch))

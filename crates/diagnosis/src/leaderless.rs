@@ -1,4 +1,4 @@
-//! Explains why no node leads: the next candidate, the time until it takes over, and the remedy.
+//! Explains why there is no leader: the next candidate, the time until it takes over, and a hint.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::remedy::Remedy;
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
 pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);
 
-/// Explains why the cluster has no leader, what happens next by itself, and what to do.
+/// Explains why the cluster has no leader and what will happen automatically, with a hint.
 pub(crate) fn leaderless(input: &StatusInput) -> Finding {
     if let Some(rollback) = input.rollback.as_ref().filter(|_| input.is_connected()) {
         return rolled_back(rollback);
@@ -62,7 +62,7 @@ fn rolled_back(rollback: &Rollback) -> Finding {
     }
 }
 
-/// Reports why the elected leader does not serve, in its own words.
+/// Reports why the elected leader is not serving, based on the condition that it has reported.
 fn holder_says(input: &StatusInput, leader: &NodeId) -> Finding {
     let own = (*leader == input.node).then(|| own_condition(input)).flatten();
     let told = input.member(leader).and_then(|member| member.condition.clone());
@@ -158,7 +158,7 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
             "wait for the leader to start serving, or for automatic failover",
         );
     }
-    // A node that is not listed was not asked.
+    // A node that is not in the member list was not queried.
     if member.is_none_or(|member| member.phase == UNREACHABLE) {
         return silent(input, leader);
     }
@@ -196,7 +196,7 @@ fn held(input: &StatusInput, leader: &Holder) -> Finding {
     }
 }
 
-/// Reports a leader that does not answer. Another node takes over when the leader's ZooKeeper session expires.
+/// Reports an unresponsive leader. Another node takes over when the leader's ZooKeeper session expires.
 fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     let Holder { node, address, epoch, .. } = leader;
     if let Some(why) = input.refusals.get(address) {
@@ -262,7 +262,7 @@ fn silent(input: &StatusInput, leader: &Holder) -> Finding {
     )
 }
 
-/// Says who leads after `leader`, for example "n2 takes over".
+/// Describes the successor of `leader`, for example "n2 will take over".
 fn successor(input: &StatusInput, leader: &NodeId) -> String {
     after(input, leader, "will take over")
 }
@@ -278,7 +278,7 @@ fn after(input: &StatusInput, leader: &NodeId, does: &str) -> String {
     }
 }
 
-/// Returns the reason why a candidate does not take over the leadership: its own explanation, or that it does not answer.
+/// Returns the reason why a candidate does not claim leadership: its reported condition, or that it is not responding.
 fn reason_not_to_claim(input: &StatusInput, node: &NodeId) -> Option<String> {
     if *node == input.node {
         return own_condition(input).map(|condition| condition.words);

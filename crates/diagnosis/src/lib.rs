@@ -1,4 +1,4 @@
-//! Explains the health of a cluster for `taskd cluster status`: the problem, its duration, the next automatic step, and the remedy.
+//! Explains the health of a cluster for `taskd cluster status`: the problem, its duration, the next automatic step, and a hint.
 //!
 //! ```text
 //!  this node's state ──────────────────────────────► StatusInput ──► complete ──► ClusterStatus
@@ -7,17 +7,17 @@
 //!
 //! **Invariant:** every function is pure. The node collects the facts, including the time, and passes them as plain data.
 //!
-//! **Invariant:** a cluster that is not healthy always has a remedy. A remedy has a command only if a shell takes it literally.
+//! **Invariant:** an unhealthy cluster always has a hint. A hint has a command only if that command needs no shell quoting.
 //!
 //! **Invariant:** a cluster is not healthy without a recent response from the leader's dispatcher.
 //!
-//! `snapshots/` shows the sentences for each situation.
+//! `snapshots/` shows the messages for each situation.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`input`] | the facts |
 //! | `members` | merges the responses of other members into the facts, and completes the members' rows |
-//! | `summary` | [`complete`]: the cluster's health, summary and remedy |
+//! | `summary` | [`complete`]: the cluster's health, summary and hint |
 //! | `condition` | this node's description of its own state |
 //! | `leaderless` | the reason why a cluster has no leader |
 //! | `problems`, `stalls`, `encryption`, `log_space` | problems of a cluster that has a leader |
@@ -29,7 +29,7 @@
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `message` | the texts that nodes parse in each other's status |
-//! | `finding`, `remedy`, `phrases` | the parts of which sentences are built |
+//! | `finding`, `remedy`, `phrases` | the building blocks of messages |
 
 pub mod health;
 pub mod input;

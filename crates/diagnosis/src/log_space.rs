@@ -7,10 +7,10 @@ use crate::input::StatusInput;
 use crate::phrases::name;
 use crate::remedy::Remedy;
 
-/// Use of the task log's space, in percent, at which the status starts to warn.
+/// The usage of the task log's space, in percent, from which the status reports a problem.
 const BUDGET_ALARM: u64 = 80;
 
-/// Reports that the task log is full or nearly full, so that new tasks are refused now or soon.
+/// Reports that the task log is full or nearly full, so that new tasks are or will soon be rejected.
 pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
     let log = input.log.as_ref()?;
     let percent = proto::status::log_percent(log);
@@ -25,7 +25,7 @@ pub(crate) fn finding(input: &StatusInput) -> Option<Finding> {
              again"
         )
     };
-    // A keeper has no quotas, and reports its disk as one.
+    // A keeper has no quotas, but reports its disk space as one.
     let is_keeper = input.service.embedded
         || matches!(input.service.kind, Some(CoordinationKind::Keeper | CoordinationKind::EmbeddedKeeper));
     let free_up = if input.service.embedded {

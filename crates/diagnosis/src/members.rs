@@ -1,4 +1,4 @@
-//! The rows of the members, completed by the answers of other nodes.
+//! Merges the responses of other nodes into the status, and completes the members' rows.
 
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
@@ -6,10 +6,10 @@ use crate::input::StatusInput;
 use crate::message::{MemberNote, MemberRole, reported_by, sessionless_nodes};
 use crate::phrases::{about, apart, clock_of};
 
-/// Phase shown for a member that does not answer.
+/// The phase shown for a member that does not respond.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 
-/// Name of the access rules of a node that lets everybody in.
+/// The name of the access rules of a node with unrestricted access.
 pub(crate) const OPEN: &str = "open";
 
 /// Records why failsafe mode is unavailable on a member. While this node takes part in promises, only a member that has the mode
@@ -28,14 +28,14 @@ fn merge_failsafe(input: &mut StatusInput, theirs: &ClusterStatus) {
     ours.problem = ours.problem.take().or(problem);
 }
 
-/// True if the node that gave this answer leads and serves now.
+/// Returns true if the node that sent this response is the serving leader.
 fn leads(theirs: &ClusterStatus) -> bool {
     theirs.health != Health::NoLeader
         && theirs.leader.as_ref().is_some_and(|leader| leader.node == theirs.answered_by)
 }
 
-/// Replaces the list of members by the leader's list, which is more recent. Keeps what this node, at `address`, knows about
-/// itself.
+/// Replaces the member list with the leader's, which is more recent. Retains the local fields of this node, which is at
+/// `address`.
 pub fn adopt_members(input: &mut StatusInput, address: &str, theirs: &ClusterStatus) {
     if !leads(theirs) {
         return;
@@ -59,8 +59,8 @@ pub fn adopt_members(input: &mut StatusInput, address: &str, theirs: &ClusterSta
     input.members = members;
 }
 
-/// Adds the answer of the member at `address` to the status: the member's own state and, if it leads, everything that only a
-/// leader knows. Without an answer, marks the member as unreachable, for the given reason if there is one.
+/// Merges the response of the member at `address` into the status: the member's own state and, if it is the leader, the data that
+/// only the leader has. Without a response, marks the member as unreachable, and records the reason if there is one.
 pub fn merge_response(
     input: &mut StatusInput,
     status: &mut ClusterStatus,
@@ -86,10 +86,10 @@ pub fn merge_response(
         member.phase = own.map_or_else(|| "Initializing".to_owned(), |own| own.phase.clone());
         member.level = own.and_then(|own| own.level).or(member.level);
         member.clock_off_ms = own.and_then(|own| own.clock_off_ms);
-        // Releases before 0.2.0 know no rules and let everybody in.
+        // Releases before 0.2.0 have no access rules, so their access is unrestricted.
         let rules = theirs.access.as_ref().map_or(OPEN, |access| access.rules.as_str());
         member.access = Some(rules.to_owned());
-        // Release 0.1.0 has no encryption. That of a node that does not list itself yet is unknown.
+        // Release 0.1.0 has no encryption. The state is unknown for a node that does not list itself yet.
         member.encryption = own.map(|own| own.encryption.clone().unwrap_or_default());
         member.audit_trouble = own.and_then(|own| own.audit_trouble.clone());
         member.machine = own.and_then(|own| own.machine.clone());
@@ -133,7 +133,7 @@ pub fn merge_response(
     }
 }
 
-/// Completes the members' roles and notes, after all answers have arrived.
+/// Completes the members' roles and notes after all responses have arrived.
 pub(crate) fn finish(input: &mut StatusInput) {
     let serving = input.serving.clone();
     let service = format!("{}'s", clock_of(&input.service));
@@ -141,7 +141,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
         let excluded = input.excluded.iter().find(|excluded| excluded.address == member.address);
         let kind = member.condition.as_ref().map(|condition| condition.kind);
         let serves = serving.as_ref().is_some_and(|(node, _)| *node == member.node);
-        // A member that does not answer may still lead.
+        // A member that does not respond may still be the leader.
         if member.role.parse() == Ok(MemberRole::Leader)
             && !serves
             && input.asked
@@ -158,7 +158,7 @@ pub(crate) fn finish(input: &mut StatusInput) {
             .map(|condition: &Condition| about(member.node.as_str(), &condition.words));
         let says = says.or_else(|| excluded.map(|excluded| format!("{} {}", member.node, excluded.problem)));
         let clock = member.clock_off_ms.map(|off_ms| format!("clock is {}", apart(off_ms, &service)));
-        // The leader's row of the member may say so already.
+        // The leader's row for the member may already have this note.
         let is_noted = MemberNote::Unhealthy.is_on(member);
         let unfit =
             member.fault.as_ref().filter(|_| !is_noted).map(|_| MemberNote::Unhealthy.as_str().to_owned());

@@ -1,4 +1,4 @@
-//! Notes: facts that an operator should know although they are not problems.
+//! Notes: facts that are useful to an operator but are not problems.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::remedy::Remedy;
 /// milliseconds.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(1);
 
-/// Returns facts that are worth knowing but no problems, such as an operator's `settings`.
+/// Returns the notes for the status, starting with the operator's `settings`.
 pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> {
     let note = |Finding { words, remedy }| match remedy {
         Some(Remedy { words: remedy, .. }) => format!("{words}; {remedy}"),
@@ -32,7 +32,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     let (granted, asked) = (input.timing.session, input.timing.session_asked);
     let apart = granted.abs_diff(asked);
     if apart > TIMEOUT_SLACK {
-        // By default an ensemble grants at least two of its ticks.
+        // By default, an ensemble grants a session timeout of at least two ticks.
         let least = if granted > asked { granted / 2 } else { Duration::ZERO };
         let tick = input.timing.tick.max(least);
         notes.push(format!(
@@ -73,7 +73,7 @@ pub(crate) fn notes(input: &StatusInput, settings: Vec<Finding>) -> Vec<String> 
     notes
 }
 
-/// Describes the progress of an upgrade and the next step. `None` without an upgrade.
+/// Describes the progress of an upgrade and its next step. Returns `None` if no upgrade is in progress.
 fn upgrade(input: &StatusInput) -> Option<String> {
     let members = input.members.iter().map(|member| MemberLevel {
         node: member.node.clone(),

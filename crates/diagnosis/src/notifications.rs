@@ -1,7 +1,7 @@
 //! Notification targets that cannot deliver, have discarded events or match nothing.
 //!
-//! Only a lasting failure with waiting events degrades the cluster, because it is retried and so ends when its cause does. A pattern
-//! without a match is a note, because a worker or an operator may add the schedule later.
+//! Only a persistent failure with pending events degrades the cluster, because it is retried and therefore clears when its cause
+//! is fixed. A pattern without a match is a note, because a worker or an operator may add the schedule later.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Phrases of the sentences in `cluster status`: durations, lists, names. Pure.
+//! Formats durations, lists and names for the messages of `taskd cluster status`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use text::and;
 
 use crate::input::Service;
 
-/// Formats a duration for people: as seconds with one decimal or, if it is long, as minutes or hours.
+/// Formats a duration as seconds with one decimal or, if it is long, as minutes or hours.
 pub(crate) fn span(span: Duration) -> String {
     match span.as_secs() {
         0..100 => text::seconds(span),
@@ -16,15 +16,15 @@ pub(crate) fn span(span: Duration) -> String {
     }
 }
 
-/// Describes by how much a clock is wrong: "60 min ahead of ZooKeeper's", "12.0 s behind ZooKeeper's".
+/// Describes a clock offset, such as "60 min ahead of ZooKeeper's" or "12.0 s behind ZooKeeper's".
 pub(crate) fn apart(off_ms: i64, whose: &str) -> String {
     let direction = if off_ms < 0 { "behind" } else { "ahead of" };
     format!("{} {direction} {whose}", span(Duration::from_millis(off_ms.unsigned_abs())))
 }
 
-/// Returns the name of the coordination service for sentences about its clock.
+/// Returns the name of the coordination service for messages about its clock.
 pub(crate) const fn clock_of(service: &Service) -> &'static str {
-    // "Its own keeper" would be read as that of the node in question; it is the answering node's.
+    // "The embedded keeper" would be read as the described node's, but it belongs to the responding node.
     if service.embedded { "the keeper" } else { name(service) }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn failed_terms(count: u32, reason: &str) -> String {
     format!("{} failed ({reason})", times(count, "term"))
 }
 
-/// Returns the name of the coordination service as it appears in sentences.
+/// Returns the name of the coordination service for messages.
 pub(crate) const fn name(service: &Service) -> &'static str {
     match (service.embedded, service.kind) {
         (true, _) => "the embedded keeper",
@@ -58,7 +58,7 @@ pub(crate) fn about(node: &str, clause: &str) -> String {
     }
 }
 
-/// Formats the servers' states: "10.0.0.1:2181 refuses connections, …". Empty if none was asked.
+/// Formats the servers' states: "10.0.0.1:2181 refuses connections; …". The result is empty if none was queried.
 pub(crate) fn servers(service: &Service) -> String {
     let mut groups: Vec<(ServerState, Vec<String>)> = Vec::new();
     for server in &service.servers {

@@ -19,8 +19,8 @@ use crate::phrases::{apart, clock_of, span};
 use crate::remedy::Remedy;
 use crate::{encryption, exclusion, log_space};
 
-/// Largest difference between the errors of all nodes' clocks, in milliseconds, at which the coordination service's own clock is
-/// reported as wrong.
+/// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to the coordination
+/// service's clock.
 const CLOCKS_ALIKE_MS: u64 = 5_000;
 
 /// Age of a member's last heartbeat, in milliseconds, up to which the member counts as running: three default intervals.
@@ -155,7 +155,7 @@ fn waiting_tasks(input: &StatusInput, node: &NodeId, fences: &[&FenceStatus]) ->
     )
 }
 
-/// Reports nodes that have disappeared without having been stopped properly.
+/// Reports nodes that have disappeared without a graceful shutdown.
 fn missing(input: &StatusInput) -> Option<Finding> {
     // A disconnected node reports its own condition instead.
     let is_running = |absent: &AbsentNode| {
@@ -207,7 +207,7 @@ fn missing(input: &StatusInput) -> Option<Finding> {
     })
 }
 
-/// Returns a remark about the virtual IPs of `node`, which does not answer but is still recorded as their holder.
+/// Returns a clause about the virtual IPs of `node`, which is unresponsive but still recorded as their holder.
 fn still_named(input: &StatusInput, node: &NodeId) -> String {
     let mine = input.vips.holders.iter().filter(|(holder, _)| holder == node);
     let services: Vec<_> = mine.map(|(_, service)| service.clone()).collect();
@@ -217,8 +217,8 @@ fn still_named(input: &StatusInput, node: &NodeId) -> String {
     format!(" and remains the holder of {} until its session expires", and(&services))
 }
 
-/// Reports clocks that differ from the coordination service's clock. If all nodes differ by the same time, the service's clock is
-/// reported instead.
+/// Reports clocks that differ from the coordination service's clock. If all nodes have the same offset, reports the service's
+/// clock instead.
 fn clocks(input: &StatusInput) -> Vec<Finding> {
     let answering = || input.members.iter().filter(|member| member.phase != UNREACHABLE);
     let off: Vec<_> = answering().filter_map(|member| Some((&member.node, member.clock_off_ms?))).collect();
@@ -253,7 +253,7 @@ fn clocks(input: &StatusInput) -> Vec<Finding> {
     off.iter().map(trouble).collect()
 }
 
-/// Reports schedules that create no tasks for now, because a former leader's clock was ahead of the present time.
+/// Reports schedules that are suspended because a former leader's clock was ahead.
 fn schedules(ahead: &SchedulesAhead) -> Finding {
     let SchedulesAhead { first, count, until_ms } = ahead;
     let (who, others) = match count {
@@ -274,8 +274,8 @@ fn schedules(ahead: &SchedulesAhead) -> Finding {
     )
 }
 
-/// Reports a member that runs no tasks because of a problem on its machine, or because it is quarantined. `None` for a member that
-/// neither responds nor sends heartbeats.
+/// Reports a member that runs no tasks because of a problem on its machine, or because it is quarantined. Returns `None` for a
+/// member that neither responds nor sends heartbeats.
 fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     let alive = member.phase != UNREACHABLE || member.heard_ms.is_some_and(|ms| ms <= HEARD_WITHIN_MS);
     let fault = member.fault.as_ref().filter(|_| alive)?;
@@ -287,7 +287,7 @@ fn unfit(input: &StatusInput, member: &MemberStatus) -> Option<Finding> {
     ))
 }
 
-/// Reports a member that does not write its audit log. `None` for a member that does not answer.
+/// Reports a member that cannot write its audit log. Returns `None` for an unresponsive member.
 fn unrecorded(member: &MemberStatus) -> Option<Finding> {
     let trouble = member.audit_trouble.as_ref().filter(|_| member.phase != UNREACHABLE)?;
     let node = &member.node;
@@ -300,7 +300,8 @@ fn unrecorded(member: &MemberStatus) -> Option<Finding> {
     ))
 }
 
-/// Reports nodes that let in other callers than the rest. The laxest node decides, because the others trust what it forwards.
+/// Reports nodes with different access rules. The most permissive node prevails, because the others trust the requests that it
+/// forwards.
 fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
     let mut rules: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.phase != UNREACHABLE) {

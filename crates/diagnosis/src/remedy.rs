@@ -1,10 +1,9 @@
-//! Remedies: what a person should do, in words, and the command to type if there is one. Both are made together, so that they never
-//! differ.
+//! Hints for the operator, each with an optional command. The text and the command are built together, so that they always match.
 
 use proto::NodeId;
 use proto::status::RemedyCommand;
 
-/// A remedy in words, and its command.
+/// The text of a hint, and its command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Remedy {
     pub(crate) words: String,
@@ -18,12 +17,12 @@ impl<W: Into<String>> From<W> for Remedy {
 }
 
 impl Remedy {
-    /// Returns a remedy whose command works wherever `taskd` reaches the cluster. `words` puts the command into a sentence.
+    /// Creates a hint whose command works on any machine that can reach the cluster. `words` embeds the command in the text.
     pub(crate) fn typed(line: impl Into<String>, words: impl FnOnce(&str) -> String) -> Self {
         Self::command(None, line.into(), words)
     }
 
-    /// Returns a remedy whose command has to be typed on the machine of `node`.
+    /// Creates a hint whose command must be run on the machine of `node`.
     pub(crate) fn typed_on(
         node: &NodeId,
         line: impl Into<String>,
@@ -32,7 +31,7 @@ impl Remedy {
         Self::command(Some(node.clone()), line.into(), words)
     }
 
-    /// Returns the advice to start taskd on `node` again. `words` puts that into a sentence. `unit` is the daemon's unit.
+    /// Creates the hint to start taskd on `node`. `words` embeds it in the text, and `unit` is the daemon's systemd unit.
     pub(crate) fn start(node: &NodeId, unit: Option<&str>, words: impl FnOnce(&str) -> String) -> Self {
         let start = format!("start taskd on {node}");
         match unit {
@@ -49,7 +48,8 @@ impl Remedy {
     }
 }
 
-/// True if a shell takes the text as it is. Commands are pasted there, and contain what other nodes have said, such as addresses.
+/// Returns true if the text needs no shell quoting. Users paste commands into a shell, and these contain data from other nodes,
+/// such as addresses.
 pub fn is_plain(text: &str) -> bool {
     text.chars().all(|letter| letter.is_ascii_alphanumeric() || " -_.,:@/[]".contains(letter))
 }

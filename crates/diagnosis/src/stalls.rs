@@ -63,7 +63,7 @@ pub(crate) fn findings(input: &StatusInput) -> Vec<Finding> {
         // The leader is new, or runs a release before 0.4.0, which does not measure requests.
         found.push(Finding::new("the dispatcher has not reported its state", restart));
     }
-    // A member that is excluded, or does not respond to this node either, has a finding of its own.
+    // A member that is excluded, or that does not respond to this node either, has a separate finding.
     let responds = |node: &NodeId| {
         input
             .member(node)

@@ -1,4 +1,4 @@
-//! The cluster's health: one sentence with the problem, its duration and the next automatic step, and one with the remedy.
+//! Summarizes the cluster's health: one sentence with the problem, its duration and the next automatic step, and a hint.
 
 use proto::status::{ClusterStatus, Health, Stalls};
 
@@ -49,12 +49,12 @@ pub fn why_no_leader(input: &StatusInput) -> String {
     let diagnosis = diagnose(input);
     match diagnosis.health {
         Health::NoLeader => diagnosis.summary,
-        // The leader has started to serve at this moment.
+        // The leader has just started to serve.
         Health::Healthy | Health::Degraded => "a leader has just been elected".to_owned(),
     }
 }
 
-/// The cluster's health in words, as `taskd cluster status` shows it.
+/// The cluster's health and its description, as `taskd cluster status` shows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Diagnosis {
     pub(crate) health: Health,
@@ -81,7 +81,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     let base = format!("{leader} leads (epoch {epoch}), {}", text::plural(count, "member"));
     let mut findings = findings(input).into_iter();
     let Some(first) = findings.next() else {
-        // Otherwise whoever wonders why nothing starts reads only that all is well.
+        // Include a pause or drain in the summary, which would otherwise not explain why no tasks start.
         let setting = (!settings.is_empty()).then(|| settings.remove(0));
         let (but, remedy) =
             setting.map_or_else(Default::default, |Finding { words, remedy }| (format!("; {words}"), remedy));
@@ -98,7 +98,7 @@ pub(crate) fn diagnose(input: &StatusInput) -> Diagnosis {
     Diagnosis { health: Health::Degraded, summary, remedy, notes: notes(input, settings) }
 }
 
-/// True if this node itself was elected and its term has not ended. It knows that even without a connection.
+/// Returns true if this node is the elected leader and its term is still current, which it can determine without a connection.
 fn is_own(input: &StatusInput) -> bool {
     input.own.term.is_some()
 }

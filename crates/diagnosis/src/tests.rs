@@ -1,4 +1,4 @@
-//! Every sentence that `cluster status` can say, one situation after the other: `snapshots/` is there to be read.
+//! Generates the messages of `taskd cluster status` for each situation. The results in `snapshots/` are meant to be reviewed.
 
 mod archive;
 mod degradation;
@@ -65,7 +65,7 @@ fn place(name: &str, claims_in: Option<Duration>) -> InLine {
     InLine { node: node(name), held_down: None, claims_in, failed: None }
 }
 
-/// n1 leads n1, n2 and n3, and n2 is asked.
+/// Returns n2's view of a healthy cluster of n1, n2 and n3, which n1 leads.
 fn healthy() -> StatusInput {
     StatusInput {
         node: node("n2"),
@@ -134,7 +134,7 @@ fn healthy() -> StatusInput {
     }
 }
 
-/// The same seen by the leader itself.
+/// Returns the leader's view of the healthy cluster.
 fn seen_by_leader() -> StatusInput {
     let own = Own {
         eligible: true,
@@ -144,7 +144,7 @@ fn seen_by_leader() -> StatusInput {
     StatusInput { node: node("n1"), own, ..healthy() }
 }
 
-/// Nobody holds `leader`; n2 is asked, and is first in line.
+/// Returns n2's view of a cluster without a recorded leader, in which n2 is the first candidate.
 fn vacant(since: f64) -> StatusInput {
     let mut input = healthy();
     (input.leader, input.serving, input.log) = (None, None, None);
@@ -168,12 +168,12 @@ fn servers(input: &mut StatusInput, states: &[ServerState]) {
     input.service.servers = each.map(|(address, state)| ServerStatus { address, state: *state }).collect();
 }
 
-/// What `member` would say of itself if it saw `input`.
+/// Sets the condition that `member` would report if its view were `input`.
 fn asked(member: &mut MemberStatus, input: &StatusInput) {
     member.condition = condition::own_condition(&StatusInput { node: member.node.clone(), ..input.clone() });
 }
 
-/// n2 has not joined yet.
+/// Returns the view of n2 before it has joined.
 fn fresh(busy: Work, since: f64) -> StatusInput {
     let mut input = vacant(0.0);
     input.leaderless_for = None;
@@ -183,7 +183,7 @@ fn fresh(busy: Work, since: f64) -> StatusInput {
     input
 }
 
-/// A input in which n1's term is in that state, seen by n1.
+/// Returns n1's view while its term is in `state`.
 fn leading(state: TermState) -> StatusInput {
     let mut input = seen_by_leader();
     input.serving = None;
@@ -191,7 +191,7 @@ fn leading(state: TermState) -> StatusInput {
     input
 }
 
-/// The same seen by n2, whom n1 has told.
+/// Returns n2's view after n1 has reported that its term is in `state`.
 fn told(state: TermState, change: impl Fn(&mut StatusInput)) -> StatusInput {
     let mut theirs = leading(state);
     change(&mut theirs);
@@ -236,7 +236,7 @@ fn texts() {
     insta::assert_snapshot!(table);
 }
 
-/// What each row of the members says once everybody was asked.
+/// Checks the members' rows after all members were queried.
 #[test]
 fn rows() {
     let mut input = healthy();

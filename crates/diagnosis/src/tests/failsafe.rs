@@ -28,7 +28,7 @@ fn an_outage_reports_what_happens_to_addresses_and_tasks() {
     let mut partitioned = outage(|_| ());
     silent(&mut partitioned.members[2]);
     let rows = [
-        // input, part of the summary, is ready
+        // Each row has the input, a part of the summary, and whether the node is ready.
         (
             outage(|it| it.active = true),
             "; failsafe mode is keeping virtual IPs and running tasks only where",
