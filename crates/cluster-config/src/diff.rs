@@ -1,4 +1,4 @@
-//! Differences between what the cluster has and what a configuration describes, for operators.
+//! Describes the differences between the cluster's current workload and a configuration, for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -9,11 +9,11 @@ use proto::notify::Route;
 
 use crate::write::{Entry, entries, job_entries, limits, param_entries, route_entries, step_entries};
 
-/// Returns what changes if `new` is applied, a line each; empty if everything is as `new` describes it. Schedules and quotas that
-/// neither `new` nor an earlier configuration names are left out, because they stay.
+/// Returns one line for each change that applying `new` would make. Omits schedules and quotas that neither `new` nor an earlier
+/// configuration defines, because they are left unchanged.
 ///
-/// The lines name settings as the file does. They do not contain texts that may be confidential, such as the values of environment
-/// variables: CI logs are read by many.
+/// The lines use the file's key names. They omit values that may be confidential, such as those of environment variables, because
+/// they often appear in CI logs.
 pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
     let mut lines = sections("job ", &present.jobs, &new.jobs, job_changes);
     let configured = present.schedules.iter().filter(|(_, schedule)| schedule.configured);
@@ -125,10 +125,10 @@ fn settings<T>(old: Option<&T>, new: &T, entries: fn(&T) -> Vec<Entry>) -> Vec<S
     compare(&old.map(entries).unwrap_or_default(), &entries(new), old.is_none())
 }
 
-/// Said of what was added by hand, and is in the file too.
+/// The description of a manually added entry that the file also defines.
 const ADOPTED: &str = "was added manually and will be managed by the configuration";
 
-/// Describes each setting that differs. Those of something `new` need no value before.
+/// Describes each setting that differs. If `new` is set, the previous values are omitted.
 fn compare(before: &[Entry], after: &[Entry], new: bool) -> Vec<String> {
     let by_key = |entries: &[Entry]| -> BTreeMap<(usize, String), Entry> {
         let place = |entry: &Entry| {

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::{ClusterConfig, Problem, TEXT_BYTES_MAX, parse};
 
-/// The number of errors that are described.
+/// The maximum number of errors that are reported.
 const ERRORS_MAX: usize = 100;
 
 /// A named part of a configuration that consists of several files.
@@ -119,7 +119,8 @@ impl Combined {
         self.text.push_str(&added);
     }
 
-    /// Describes a problem of the combined text. If that is not TOML although each file is, two files define the same table.
+    /// Describes a problem of the combined text. If that text is invalid TOML although each file is valid, two files define the
+    /// same table.
     fn describe(&self, mut problem: Problem, is_toml: bool) -> String {
         if !is_toml {
             "another file also defines this table: give each entry its own section, such as [job.NAME]"

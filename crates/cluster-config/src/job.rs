@@ -27,12 +27,12 @@ const WORKSPACE_BYTES_DEFAULT: u64 = 1 << 30;
 pub(crate) const UNAVAILABLE: [(&str, UnavailableNodes); 2] =
     [("fail", UnavailableNodes::Fail), ("skip", UnavailableNodes::Skip)];
 
-/// The position of a job, a parameter or a step in the text, and those of its keys.
+/// The position of a job, a parameter or a step in the text, and the positions of its keys.
 struct Place<'a, 'i> {
     key: String,
     span: Range<usize>,
     fields: Vec<(&'a str, Field<'a, 'i>)>,
-    /// True if errors were found while reading. An error about the whole would repeat them or follow from them.
+    /// True if errors were found while reading. An error about the whole section would then be redundant.
     has_errors: bool,
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn take(
     jobs
 }
 
-/// Describes a name that is not one of the jobs.
+/// Returns the error message for an unknown job name.
 pub(crate) fn unknown(name: &str, jobs: &BTreeMap<JobName, Option<Job>>) -> String {
     match text::nearest(name, jobs.keys().map(JobName::as_str)) {
         Some(near) => format!("unknown job {name:?}: did you mean {near}?"),

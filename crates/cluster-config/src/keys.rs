@@ -1,10 +1,10 @@
-//! Values as the flags of the command line take them, read from the keys of a section.
+//! Reads typed values from the keys of a section, with the same syntax as the command-line flags.
 
 use proto::millis;
 use sections::{Field, Problems, Section};
 use task_spec::{months_warning, parse_duration};
 
-/// A section that is being read, with the problems that it adds to.
+/// A section that is being read, and the list to which its problems are added.
 pub(crate) struct Keys<'k, 'a, 'i, 't> {
     pub(crate) section: &'k mut Section<'a, 'i>,
     pub(crate) problems: &'k mut Problems<'t>,
@@ -19,7 +19,7 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         self.section.take(name).is_some()
     }
 
-    /// Adds a problem with the whole section.
+    /// Reports a problem with the whole section.
     pub(crate) fn refuse(&mut self, what: impl Into<String>) {
         let (span, key) = (self.section.span.clone(), self.section.key.clone());
         self.problems.add(&span, key, what);
@@ -34,17 +34,17 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         self.take(name)?.parsed(self.problems, wanted, parse)
     }
 
-    /// Returns the value of a key that is one of a few words.
+    /// Reads a key whose value is one of the keywords in `words`.
     pub(crate) fn word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
         word(&self.take(name)?, words, self.problems)
     }
 
-    /// Returns the duration of a key in milliseconds.
+    /// Reads a duration, in milliseconds.
     pub(crate) fn ms(&mut self, name: &'static str) -> Option<u64> {
         self.parsed(name, "a quoted duration, such as \"90s\"", milliseconds)
     }
 
-    /// Returns the number of a key, which is between `from` and `to`.
+    /// Reads an integer from `from` to `to`, inclusive.
     pub(crate) fn number<T: TryFrom<i64> + Into<i64>>(
         &mut self,
         name: &'static str,
@@ -55,13 +55,13 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
         T::try_from(number).ok()
     }
 
-    /// Returns the number of a key, which is `from` or more.
+    /// Reads a 64-bit integer of at least `from`.
     pub(crate) fn large(&mut self, name: &'static str, from: u32) -> Option<u64> {
         let number = self.take(name)?.number(self.problems, i64::from(from)..=i64::MAX)?;
         u64::try_from(number).ok()
     }
 
-    /// Returns the size of a key in bytes, which may be written as a number or with a unit.
+    /// Reads a size in bytes, written as a number or with a unit.
     pub(crate) fn size(&mut self, name: &'static str) -> Option<u64> {
         let field = self.take(name)?;
         if field.value.get_ref().is_integer() {
@@ -72,7 +72,7 @@ impl<'a, 'i> Keys<'_, 'a, 'i, '_> {
     }
 }
 
-/// Returns the value of a field that is one of a few words.
+/// Reads a field whose value is one of the keywords in `words`.
 pub(crate) fn word<T: Copy>(
     field: &Field<'_, '_>,
     words: &[(&str, T)],

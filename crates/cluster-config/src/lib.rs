@@ -1,18 +1,18 @@
-//! The cluster's configuration: one text of virtual IPs, jobs, schedules, quotas and notification targets, which operators keep
+//! The cluster configuration: one text of virtual IPs, jobs, schedules, quotas and notification targets, which operators keep
 //! under version control.
 //!
 //! ```text
-//! text ──parse──► ClusterConfig { services, workload, … }   every mistake at once, with its line
+//! text ──parse──► ClusterConfig { services, workload, … }   or all errors, each with its line
 //!                                      │
-//!                  PresentWorkload ──diff──┴──► lines         what an apply would change, in the keys of the file
-//!                     └─────write──► text                   sections for what was added by hand
+//!                  PresentWorkload ──diff──┴──► lines         the changes of an apply, with the file's key names
+//!                     └─────write──► text                   sections for manually added schedules and quotas
 //! ```
 //!
-//! `[service.NAME]` belongs to `vip`, which stores the text with its revisions too. `[notify.NAME]` belongs to `notify`.
-//! `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]` are read here. The keys of the last two are the flags of `taskd schedule add` and
+//! `vip` parses `[service.NAME]`, and also stores the text with its revisions. `notify` parses `[notify.NAME]`. This crate parses
+//! `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]`. The keys of the last two are the flags of `taskd schedule add` and
 //! `taskd quota set`.
 //!
-//! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule comes back as the same one.
+//! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule survives a round trip.
 
 mod diff;
 mod files;
@@ -51,7 +51,7 @@ pub struct ClusterConfig {
     pub targets: BTreeMap<String, notify::config::Target>,
     /// True if a schedule has a key or a spelling that release 0.2.0 rejects.
     has_new_spellings: bool,
-    /// True if the text has a key that release 0.3.0 rejects whatever its value is.
+    /// True if the text has a key that release 0.3.0 rejects regardless of its value.
     has_new_keys: bool,
     /// The description of a service setting that requires feature level 3, if the text has one.
     pub third_level_service_feature: Option<&'static str>,
@@ -106,7 +106,7 @@ impl ClusterConfig {
 /// Parses the text of a cluster's configuration. Cron expressions must have a tick after `now_ms`, a Unix time in milliseconds.
 ///
 /// # Errors
-/// The text has problems. The error lists all of them in the order of the text, each with its line, its key and the remedy.
+/// The text is invalid. The error lists all problems in the order of the text, each with its line, its key and a hint.
 pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
     sections::read(text, TEXT_BYTES_MAX, |root, problems| {
         let services = vip::config::take(root, problems);

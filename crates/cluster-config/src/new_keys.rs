@@ -2,18 +2,18 @@
 
 use sections::Section;
 
-/// Each type of section, with such keys.
+/// The new keys of each section type.
 const KEYS: [(&str, &[&str]); 2] =
     [("job", &["lock", "node_by_node", "workspace"]), ("schedule", &["workflow"])];
 
-/// Such keys in the steps and the defaults of a job.
+/// The new keys of a job's steps and defaults.
 const STEP_KEYS: [&str; 2] = ["allow_failure", "workflow"];
 
 /// Describes the keys that [`are_present`] detects.
 pub(crate) const DESCRIPTION: &str =
     "the keys allow_failure, node_by_node, workflow and workspace, and locks of jobs";
 
-/// Returns true if the text has such a key. The parsed configuration does not show that.
+/// Returns true if the text has a new key. The parsed configuration cannot distinguish a default value from a missing key.
 pub(crate) fn are_present(root: &mut Section<'_, '_>) -> bool {
     KEYS.into_iter().any(|(kind, keys)| {
         let sections = root.take(kind).and_then(|field| field.value.get_ref().as_table());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::job::{Job, JobName};
 use sections::{Problems, Section};
 
-/// Reports the entries of each target's `jobs` that are names, but not those of jobs in the file. `notify` reports wrong types.
+/// Reports the entries of each target's `jobs` that are not patterns and name no job in the file. `notify` reports wrong types.
 pub(crate) fn check_jobs(
     root: &mut Section<'_, '_>,
     jobs: &BTreeMap<JobName, Option<Job>>,

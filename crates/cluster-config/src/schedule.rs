@@ -1,4 +1,4 @@
-//! `[schedule.NAME]`: when a schedule's tasks run. `task` has the keys of the tasks themselves.
+//! `[schedule.NAME]`: the timing of a schedule. The `task` module reads the keys that describe its tasks.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub(crate) fn take(
             problems.add(&span, field.key.clone(), error.to_string());
         }
         let Some(mut section) = field.table(problems, WANTED) else { continue };
-        // A table's own span is that of its header only in one of TOML's notations.
+        // Use the name's span, because a table's own span covers its header in only one of TOML's notations.
         section.span = span;
         let planned =
             schedule(&mut Keys { section: &mut section, problems }, now_ms, jobs, has_new_spellings);
@@ -91,7 +91,7 @@ fn schedule(
     };
     *has_new_spellings |= settings.iter().any(Setting::is_new);
     let paused = keys.has("paused").then(|| keys.section.flag(keys.problems, "paused", false));
-    // What concerns several keys, or their limits. It would repeat what was found already.
+    // Check constraints across keys only if each key is valid, to avoid duplicate errors.
     if keys.problems.count() == before
         && let Err(error) = check(&spec)
     {

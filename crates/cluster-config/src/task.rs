@@ -10,7 +10,7 @@ use toml::de::DeValue;
 
 use crate::keys::Keys;
 
-/// Upper bound on the entries of a list. The cluster's own limits are lower, except that of arguments.
+/// Upper bound on the entries of a list. The cluster's own limits are lower, except for the limit on arguments.
 const ENTRIES_MAX: usize = 4_096;
 
 const ARGV: &str = "a program and its arguments, such as [\"backup\", \"--all\"]";
@@ -203,7 +203,7 @@ fn arguments<'a, 'i>(field: &Field<'a, 'i>, problems: &mut Problems<'_>) -> Vec<
     field.list(problems, ENTRIES_MAX, ARGV)
 }
 
-/// Reads a payload: a text as it is, and any other value as JSON.
+/// Reads a payload: a string verbatim, and any other value as JSON.
 fn payload(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> String {
     if let DeValue::String(text) = field.value.get_ref() {
         return text.as_ref().to_owned();

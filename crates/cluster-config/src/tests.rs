@@ -38,7 +38,7 @@ fn the_examples_are_what_their_comments_say() {
     assert_eq!(paused, [("nap", None), ("nightly", None), ("scrub", Some(true)), ("scrub-archive", None)]);
     assert_eq!(schedules[0].1.spec.task.payload, b"{\"ms\":5000}");
     assert_eq!(config.workload.quotas["exec"].running, Some(20));
-    // A file with virtual IPs alone is one too.
+    // A file with only virtual IPs is also a valid configuration.
     let vips = good(include_str!("../../../docs/examples/vips.toml"));
     assert!(vips.workload.is_empty() && !vips.services.services.is_empty());
 }
@@ -50,7 +50,7 @@ fn every_key_is_read_and_written() {
     assert_eq!(config.services.services.len(), 1);
     let (_, workload) = text.split_once("\n\n").expect("the service comes first");
     let again = written(&config.workload);
-    // Sorted by name, as the cluster keeps them.
+    // Sort the sections, because the cluster stores them by name.
     let sorted = |text: &str| {
         let mut sections: Vec<_> = text.split("\n\n").map(|part| part.trim().to_owned()).collect();
         sections.sort_unstable();
@@ -71,7 +71,7 @@ fn what_people_write_has_several_forms() {
     let quota = |bytes: &str| good(&format!("quota.exec.bytes = {bytes}")).workload.quotas["exec"];
     assert_eq!(quota("\"64MiB\""), Quota { bytes: Some(64 << 20), ..Quota::default() });
     assert_eq!(quota("\"64 m\""), quota("0x400_0000"));
-    // Windows endings, tabs and comments mean nothing.
+    // Windows line endings, tabs and comments do not affect the result.
     let text = include_str!("tests/every-key.toml");
     let noisy = text.replace('\n', "\r\n").replace(" = ", "\t=\t").replace("\r\n\r\n", "\r\n\r\n# then\r\n");
     assert_eq!(good(&noisy), good(text));
@@ -112,7 +112,7 @@ fn new_keys_of_webhooks_need_the_fourth_level() {
     assert_eq!(level("token.secret = 'a'"), level::THIRD);
 }
 
-/// What `taskd schedule add` sends is what the file means.
+/// A section produces the same schedule as the equivalent `taskd schedule add`.
 #[test]
 fn a_file_describes_what_the_command_line_adds() {
     let command =
@@ -179,7 +179,7 @@ fn differences_are_said_in_the_words_of_the_file() {
 }
 
 proptest! {
-    /// Whatever texts a schedule has, its section is read as the same schedule.
+    /// A schedule with arbitrary strings survives a round trip.
     #[test]
     fn any_text_survives(argument in "\\PC*|[\\x00-\\x7f]*", variable in "[^\\x00]{1,9}", value in any::<String>()) {
         let env = [(variable, value)].into();

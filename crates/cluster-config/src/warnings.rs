@@ -120,7 +120,7 @@ fn program(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word)
 }
 
-/// Returns the first command among `words` that has a container engine start a process, such as `docker run`.
+/// Returns the first command among `words` that makes a container engine start a process, such as `docker run`.
 fn container_command(words: &[&str]) -> Option<String> {
     let (mut command, mut follows_option) = (None::<String>, false);
     for word in words {

@@ -1,4 +1,4 @@
-//! The cluster's settings in the keys of the file.
+//! Converts the cluster's settings to the keys of the configuration file.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use toml::Value;
 use crate::job::{CAPTURES, CONDITIONS, TYPES};
 use crate::schedule::{MISFIRES, OVERLAPS};
 
-/// The maximum length of a step's list of items in a comparison, in bytes.
+/// The maximum length of a step's `for_each` list in a diff, in bytes.
 const LIST_BYTES_SHOWN: usize = 1_000;
 
 /// A key of the file with its value, in TOML.
@@ -28,13 +28,14 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Returns true if the value may be confidential, and must not show in what CI prints. The names of files with secrets may.
+    /// Returns true if the value may be confidential, and must not appear in CI logs. The names of secret files are not
+    /// confidential.
     pub(crate) fn is_private(&self) -> bool {
         task_spec::option(self.key).is_some_and(|option| option.is_confidential)
     }
 }
 
-/// Collects entries, without those that have their default.
+/// Collects entries, omitting those with default values.
 #[derive(Default)]
 struct Entries(Vec<Entry>);
 
@@ -75,7 +76,7 @@ impl Entries {
         self.some(key, ms.map(|ms| format_duration(Duration::from_millis(ms)).to_string()));
     }
 
-    /// Adds a word unless it is the first one, which is the default.
+    /// Adds the keyword for `value`, unless that is the default.
     fn word<T: PartialEq + Default>(&mut self, key: &'static str, words: &[(&str, T)], value: &T) {
         let word = words.iter().find(|(_, known)| known == value).map(|(word, _)| *word);
         self.some(key, word.filter(|_| *value != T::default()));
@@ -264,7 +265,7 @@ fn inline(value: &Value) -> String {
     }
 }
 
-/// Writes a text in quotes, on one line whatever it has.
+/// Writes a quoted string on one line, with control characters escaped.
 fn quoted(text: &str) -> String {
     text::toml_string(text, &['\n', '\r', '\t'], char::is_control)
 }

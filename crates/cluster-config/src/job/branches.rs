@@ -82,7 +82,7 @@ fn texts(field: &Field<'_, '_>, problems: &mut Problems<'_>) -> Vec<String> {
     let texts = fields.iter().filter_map(|field| match task::json(field, problems)? {
         Value::String(text) => Some(text),
         value if value.is_boolean() || value.is_i64() => Some(value.to_string()),
-        // The text of 1.10 would be lost.
+        // Reject floats, which would lose their spelling: 1.10 would become 1.1.
         _ => {
             field.mistyped(problems, "a string, an integer or a boolean");
             None
