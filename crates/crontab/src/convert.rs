@@ -24,8 +24,8 @@ const COMMAND_BYTES_MAX: usize = 998;
 /// The maximum length of a finding, in bytes. Findings quote text of any length.
 const MESSAGE_BYTES_MAX: usize = 500;
 
-/// The time for which a run waits for its node or a slot. Without a limit, a node that returns from an outage would start all the
-/// runs that cron would have missed.
+/// How long a run may wait for its node or a slot. Without a limit, a node that returns from an outage would start all the runs
+/// that cron would have missed.
 const QUEUE_TIMEOUT: &str = "10m";
 
 /// The arguments that precede the shell if the home directory is known only on the node.
@@ -295,7 +295,7 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    /// Returns the node's part of a name, which keeps apart the imports of different machines.
+    /// Returns the node's part of a name, which distinguishes the imports of different machines.
     fn node(&self) -> &'a str {
         match &self.options.placement {
             Placement::Node(node) => node.as_str(),

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::line::{self, Line};
 use crate::{Error, File, Format, Machine, Options, time};
 
-/// How cron reads one file.
+/// The properties that determine how cron reads a file.
 #[derive(Debug)]
 pub(crate) struct Source<'a> {
     /// The user of all jobs. `None` for a system crontab.

@@ -114,7 +114,7 @@ pub struct Finding {
     pub line: usize,
     /// Whether the line was not imported. Otherwise the finding is a warning.
     pub is_rejection: bool,
-    /// The problem and its remedy.
+    /// The problem and a hint.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! Writes TOML sections and comments in which text from a crontab remains text.
+//! Writes TOML sections and comments, and escapes the text from crontabs in them.
 
 use text::is_hidden;
 
