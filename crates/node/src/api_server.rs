@@ -1,8 +1,8 @@
-//! The `Api` service of one node: answers from the node's own state, and forwards to the leader what only the leader can
-//! answer.
+//! The `Api` service of one node. It responds from the node's own state, and forwards the requests that only the leader can
+//! serve.
 //!
-//! Handlers are thin, because tarpc drops them when their client disconnects: they ask a [`dispatcher::Handle`] or a peer
-//! and return, and change nothing across an await.
+//! Handlers are thin, because tarpc drops them when their client disconnects. They call a [`dispatcher::Handle`] or a peer and
+//! return, and modify no state across an await.
 
 mod audit;
 mod config;
@@ -67,7 +67,7 @@ type Result<T> = std::result::Result<T, ApiError>;
 pub(crate) struct ApiServer {
     pub(crate) node_state: StateWatch,
     pub(crate) options: Arc<Options>,
-    /// The caller to whom belongs what the connection creates, as access rules name it. `None` if unknown.
+    /// The owner of the objects that this connection creates, in the syntax of the access rules. `None` if unknown.
     pub(crate) caller: Option<Box<str>>,
     /// The permit that the dispatcher applies. Set only while a restricted request is served.
     pub(crate) permit: Option<Arc<Permit>>,
@@ -89,21 +89,20 @@ pub(crate) struct Options {
     pub(crate) coordination: Coordination,
     pub(crate) settler: SettlerHandle,
     pub(crate) notifier: NotifierHandle,
-    /// True if the next leader reads the task log before this node hands the leadership over.
+    /// Whether the next leader preloads the task log before this node hands over its leadership.
     pub(crate) warm_standby: bool,
     /// True if this node may hold virtual IPs.
     pub(crate) holds_vips: bool,
 }
 
 impl ApiServer {
-    /// Returns the server for a connection of `caller`.
     #[must_use]
     pub(crate) fn of(self, caller: &Caller) -> Self {
         Self { caller: guard::owner(caller), ..self }
     }
 
-    /// Refuses tasks that use a feature unknown to the release of some node in the cluster. An older leader would silently drop
-    /// an `on_failure` hook, and an older runner would refuse a command with a memory limit for the whole task.
+    /// Rejects tasks that use a feature that some node's release does not support. An older leader would silently drop an
+    /// `on_failure` hook, and an older runner would reject a command with a memory limit for the whole task.
     fn check_levels<'a>(&self, specs: impl IntoIterator<Item = &'a TaskSpec>) -> Result<()> {
         // A node that has just started does not know the cluster's level yet. The leader checks it again.
         let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some()) else { return Ok(()) };
@@ -119,13 +118,13 @@ impl ApiServer {
         })
     }
 
-    /// Returns an error if the leader's release does not know a call that came with 0.2.0. Such a leader would close the connection
-    /// without an answer. `cannot` says what the leader cannot do, for example "forget nodes".
+    /// Fails if the leader's release is too old for a call introduced in 0.2.0. Such a leader would close the connection without
+    /// a response. `cannot` names the operation for the error message, for example "report changes".
     fn leader_knows(&self, cannot: &str) -> Result<()> {
         self.leader_supports(level::FIRST + 1, cannot)
     }
 
-    /// Like [`leader_knows`](Self::leader_knows), for a call that came with the release of `level`.
+    /// Like [`leader_knows`](Self::leader_knows), for a call introduced by the release of `level`.
     fn leader_supports(&self, level: u32, cannot: &str) -> Result<()> {
         let Some(view) = self.node_state.view() else { return Ok(()) };
         let leader = view
@@ -145,7 +144,7 @@ impl ApiServer {
     }
 }
 
-/// What a leader of a release before 0.3.0 cannot do, for messages.
+/// The operation that a leader before 0.3.0 does not support, for error messages.
 const IGNORE_DEPENDENCIES: &str =
     "accept --ignore-dependencies (that release does not check dependencies on retry)";
 
@@ -352,7 +351,7 @@ impl Api for ApiServer {
 
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
         self.leader_knows("forget nodes")?;
-        // The leader forgets the node itself, so that its own list is right at once.
+        // The leader removes the node itself, so that its own list is updated immediately.
         at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(node.clone()))
     }
 

@@ -30,7 +30,7 @@ use crate::vips;
 use crate::wiring::Resources;
 use client::net::{Identity, SharedNetwork, Tcp, UrgentTcp};
 
-/// Upper bound on waiting for the data directory's lock. The child process of a killed daemon can keep the lock for a moment.
+/// The timeout for acquiring the data directory's lock. A child process of a killed daemon can hold the lock briefly.
 const LOCK_WITHIN: Duration = Duration::from_millis(500);
 
 /// Pause between two attempts to lock the data directory.
@@ -71,7 +71,7 @@ impl Node {
         let exec = if config.exec.allow { runner::ExecPolicy::Any } else { runner::ExecPolicy::Off };
         let mut services = runner::Services::built_in(exec.clone());
         if config.exec.allow {
-            // Whoever names the user that commands have anyway asks for nothing more.
+            // Explicitly requesting the default user grants no additional access.
             let users = config.exec.users.iter().chain(&config.exec.user).cloned();
             services = services.with("exec", runner::Exec::new(exec).with_users(users));
         }
@@ -112,14 +112,14 @@ impl Builder {
         self
     }
 
-    /// Sets the program that supervises process tasks. Default: this executable with the argument `shim`.
+    /// Sets the executable that supervises process tasks. Default: this executable with the argument `shim`.
     #[must_use]
     pub fn shim(mut self, shim: runner::ShimProgram) -> Self {
         self.shim = Some(shim);
         self
     }
 
-    /// Sets the program that removes this node's virtual IPs if the node's process dies. The program must call
+    /// Sets the executable that removes this node's virtual IPs if the node's process dies. It must call
     /// [`guard::main`](vip::guard::main). Without a guard, the kernel removes the addresses a few seconds later, when their
     /// lifetime expires.
     #[must_use]
@@ -190,8 +190,8 @@ impl Builder {
         self.boxed_start().await
     }
 
-    /// Boxes the future, so that the node is compiled in this crate. An async function is compiled where it is awaited;
-    /// every program that starts a node would compile all of it again.
+    /// Boxes the future, so that the node is compiled in this crate. An async function is compiled where it is awaited, so every
+    /// binary that starts a node would otherwise compile all of it again.
     fn boxed_start(self) -> BoxFuture<'static, Result<NodeHandle, StartError>> {
         Box::pin(self.start_here())
     }
@@ -217,7 +217,7 @@ impl Builder {
             action: "claim the data directory",
             source: std::io::Error::other(copied),
         })?;
-        // Before the first write that needs space. The embedded keeper starts concurrently with the runner.
+        // Free space before the first write that needs it. The embedded keeper starts concurrently with the runner.
         runner::make_room(data_dir.path().to_owned()).await;
         data_dir.settle_access(&mut config.access).map_err(StartError::DataDir)?;
         let archive = archiving::Settings::choose(&config, data_dir.path())
@@ -315,8 +315,8 @@ impl Builder {
     }
 }
 
-/// Opens the data directory, and retries for a moment while it is locked. A child process that a killed daemon was just starting
-/// can still hold the lock.
+/// Opens the data directory, and retries briefly while it is locked. A child process that a killed daemon was just starting can
+/// still hold the lock.
 async fn open_data_dir(path: &Path) -> Result<DataDir, DataDirError> {
     let give_up = tokio::time::Instant::now() + LOCK_WITHIN;
     loop {

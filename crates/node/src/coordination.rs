@@ -11,22 +11,22 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use client::net::SharedNetwork;
 
-/// Timeout of asking one server for its state.
+/// The timeout for querying one server.
 const SERVER_WITHIN: Duration = Duration::from_millis(500);
 
-/// Timeout of asking all servers for their state.
+/// The timeout for querying all servers.
 const ALL_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// Upper bound on a server's answer to `srvr`, ZooKeeper's command for its state, in bytes.
+/// The maximum size of a server's response to `srvr`, in bytes.
 const ANSWER_BYTES_MAX: u64 = 4 * 1024;
 
-/// Mode that a ZooKeeper server reports when it has lost the majority of its ensemble and only answers reads.
+/// The mode that a ZooKeeper server reports when it has lost its quorum and serves only reads.
 const READ_ONLY: &str = "read-only";
 
-/// Upper bound on the number of servers that are asked for their state.
+/// The maximum number of servers that are queried.
 const SERVERS_MAX: usize = 16;
 
-/// Asks every server in `hosts` for its state, all at the same time.
+/// Queries the state of all servers in `hosts` concurrently.
 pub(crate) async fn servers(network: &SharedNetwork, hosts: &str) -> Vec<ServerStatus> {
     let servers = hosts.split('/').next().unwrap_or_default().split(',').map(str::trim);
     let asked = servers.take(SERVERS_MAX).map(|address| async move {
@@ -58,7 +58,7 @@ fn unreachable(error: &io::Error) -> ServerState {
     }
 }
 
-/// Returns the state of a server from its answer to `srvr`, ZooKeeper's command for its state.
+/// Derives the state of a server from its response to `srvr`.
 fn said(answer: &str) -> ServerState {
     if answer.is_empty() {
         ServerState::Closes
@@ -74,7 +74,7 @@ fn mode(answer: &str) -> Option<&str> {
     answer.lines().find_map(|line| line.strip_prefix("Mode: ")).map(str::trim)
 }
 
-/// Asks the `hosts` one after the other until one reports its version and mode.
+/// Queries the `hosts` sequentially until one reports its version and mode.
 pub(crate) async fn ask(network: &SharedNetwork, hosts: &str) -> Option<CoordinationService> {
     let all = async {
         for server in hosts.split(',') {
@@ -96,8 +96,8 @@ async fn srvr(stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<String> {
     String::from_utf8(response).ok()
 }
 
-/// Parses a server's answer to `srvr`, ZooKeeper's command for its state. Returns `None` if the answer lacks the version or the
-/// mode, for example because the command is disabled.
+/// Parses a server's response to `srvr`. Returns `None` if it lacks the version or the mode, for example because the command is
+/// disabled.
 fn parse(answer: &str) -> Option<CoordinationService> {
     let value = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name));
     let version = value("Zookeeper version: ")?;
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(said("Zookeeper version: 3.8.0\nMode: read-only\n"), ServerState::NoQuorum);
     }
 
-    /// It goes on answering `srvr`, and reads of clients that put up with it.
+    /// A read-only server still responds to `srvr`, and serves reads for clients that accept that mode.
     #[tokio::test]
     #[ignore = "long: starts ZooKeeper"]
     async fn a_server_without_a_quorum_that_answers_reads_does_not_serve() {

@@ -1,16 +1,16 @@
 //! A node's data directory, locked by one daemon at a time.
 //!
 //! ```text
-//! <data_dir>/lock           held (flock) while the daemon lives; the kernel frees it with the process
-//!            machine-id     which machine the directory belongs to
-//!            owner.json     the last node that used it, so that a copy of a live one's directory is known for what it is
-//!            identity.json  what the node's session in ZooKeeper owned, fsynced before it was created
+//! <data_dir>/lock           held (flock) while the daemon runs; the kernel releases it when the process exits
+//!            machine-id     the machine that the directory belongs to
+//!            owner.json     the last node that used the directory, for detecting a copy of a running node's directory
+//!            identity.json  the znodes that the node's ZooKeeper session owned, fsynced before their creation
 //!            mark           the newest epoch and log position that the node has seen, by which it detects a rollback
 //!            roster.json    the nodes whose promises are required in failsafe mode, and this node's identity among them
 //!            *.spare        space for replacing the file of the same name on a full disk
-//!            access         exists if the node was private when it began, see `config::Access::open`
+//!            access         exists if the node has ever run as private, see `config::Access::open`
 //!            applied-config the settings that `taskd serve` has applied from its file, for `taskd doctor`
-//!            audit/         who changed what, and who was refused
+//!            audit/         the audit log of changes and denied requests
 //!            archive/       the default archive of a node with an embedded coordination service
 //!            archive-index/ the index of the archive, which is rebuilt if it is deleted
 //!            archive-cursor the position up to which the audit log is archived
@@ -28,7 +28,7 @@ use atomic_file::{AtomicFile, if_exists};
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 
-/// Files directly in the directory, and what they are called while they are written. Other users may not read them.
+/// The top-level files, including their temporary names, that other users must not be able to read.
 const FILES: [&str; 17] = [
     "lock",
     "machine-id",
@@ -51,7 +51,7 @@ const FILES: [&str; 17] = [
 
 use crate::config::Access;
 
-/// File that exists if the node was private.
+/// The marker file of a node that has run as private.
 const ACCESS: &str = "access";
 
 /// An error opening the data directory.
@@ -88,7 +88,7 @@ pub enum DataDirError {
     },
 }
 
-/// A locked data directory. The lock is released when the value is dropped or the process ends.
+/// A locked data directory. The lock is released when the value is dropped or the process exits.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -116,12 +116,12 @@ impl DataDir {
         let mut lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| DataDirError::InUse { path: lock_path.clone() })?;
         let note = format!("{}\n", std::process::id());
-        // Overwritten in place, which needs no free space on most file systems. The lock works without the note.
+        // Overwriting in place needs no free space on most file systems. The lock works without the PID.
         if let Err(error) = lock.write_all(note.as_bytes()).and_then(|()| lock.set_len(note.len() as u64)) {
             tracing::warn!(%error, path = %lock_path.display(), "cannot write the PID to the lock file");
         }
         if let Err(error) = restrict(&path) {
-            // Not every file system has such rights. Tasks can use relative paths then.
+            // Some file systems do not support permissions. Tasks can still use relative paths there.
             tracing::debug!(%error, "cannot change the permissions of the data directory");
         }
         let machine_id = claim_machine(&path)?;
@@ -132,15 +132,15 @@ impl DataDir {
         &self.path
     }
 
-    /// Returns a text that identifies the lock among all machines and boots. A daemon that recorded the same text has stopped.
+    /// Returns an ID of the lock that is unique across machines and boots. A daemon that recorded the same ID has stopped.
     pub(crate) fn lock_id(&self) -> Option<String> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let file = self.lock.metadata().ok()?;
         Some(format!("{}/{}/{}", boot.trim(), file.dev(), file.ino()))
     }
 
-    /// Decides whether a node without access rules is open: as configured, or else as the directory remembers it. A directory that
-    /// was private once stays so, until the configuration says otherwise.
+    /// Decides whether a node without access rules is open. The configuration takes precedence. If it does not specify this, a
+    /// directory that has been private stays private.
     pub(crate) fn settle_access(&self, access: &mut Access) -> Result<(), DataDirError> {
         let memory = self.path.join(ACCESS);
         let failed = |action| {
@@ -157,13 +157,13 @@ impl DataDir {
         Ok(())
     }
 
-    /// This machine's id; empty if the machine has none.
+    /// Returns this machine's ID, which is empty if the machine has none.
     pub(crate) fn machine_id(&self) -> &str {
         &self.machine_id
     }
 }
 
-/// Creates the directory and those above it, if they are missing. Other users cannot list it.
+/// Creates the directory and any missing parents. Other users cannot list it.
 fn create(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -174,10 +174,11 @@ fn create(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Takes the right to read the node's own files from other users, who had it in earlier releases. Then lets them pass through the
-/// directory, since tasks of other users have their working directories below it. Only root has such tasks.
+/// Revokes other users' read access to the node's files, which earlier releases granted. If running as root, then lets other
+/// users traverse the directory, because their tasks have working directories below it.
 ///
-/// Files that a closed directory has hidden so far stay unreadable. An open one may be an operator's, and keeps all its rights.
+/// Files that an inaccessible directory has hidden so far stay unreadable. An accessible directory may belong to an operator, and
+/// retains its permissions.
 fn restrict(path: &Path) -> io::Result<()> {
     let change = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for name in FILES {
@@ -188,7 +189,7 @@ fn restrict(path: &Path) -> io::Result<()> {
         }
     }
     let mode = fs::metadata(path)?.permissions().mode();
-    // The right to pass, of the group and of others, as far as they lack it.
+    // The search permissions that the group and others lack.
     let missing = 0o011 & !mode;
     if missing == 0 || !geteuid().is_root() {
         return Ok(());
@@ -197,7 +198,7 @@ fn restrict(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let found = entry.metadata()?;
-        // The rights of a link are those of its target, which is somewhere else.
+        // Skip symbolic links, because changing their mode would affect a target elsewhere.
         if !found.is_symlink() && found.permissions().mode() & hidden != 0 {
             change(&entry.path(), found.permissions().mode() & !hidden)?;
         }
@@ -205,9 +206,9 @@ fn restrict(path: &Path) -> io::Result<()> {
     change(path, mode | missing)
 }
 
-/// Returns true if the node with this data directory was private, and the directory remembers it.
+/// Returns true if the data directory records that its node has run as private.
 pub(crate) fn was_private(data_dir: &Path) -> bool {
-    // An error other than that it is missing: the safe answer.
+    // If the check fails, assume private, which is the safe choice.
     data_dir.join(ACCESS).try_exists().unwrap_or(true)
 }
 
@@ -224,7 +225,7 @@ fn claim_for(path: &Path, here: &str) -> Result<String, DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         Err(source) => return Err(DataDirError::Io { action: "read", path: file, source }),
     };
-    // Without an id (bare containers), two machines cannot be told apart.
+    // Without an ID, as in bare containers, machines cannot be distinguished.
     if !here.is_empty() && !recorded.is_empty() && recorded != here {
         return Err(DataDirError::OtherMachine { path: file });
     }
@@ -289,7 +290,7 @@ mod tests {
         assert_eq!((mode(&new), mode(&new.join("lock"))), (0o711, 0o600));
         fs::create_dir(&old).unwrap();
         let names = ["identity.json", "vips.json", "other"];
-        // The directory before and after, and the mode of a file in it that is not the node's.
+        // The columns are the directory's mode before and after, and the final mode of an unrelated file in it.
         for (before, after, other) in [(0o1777, 0o1777, 0o644), (0o750, 0o751, 0o640), (0o700, 0o711, 0o600)]
         {
             for name in names {
@@ -308,7 +309,7 @@ mod tests {
     fn a_copied_disk_is_refused_and_an_unfinished_claim_is_none() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("machine-id");
-        // Left empty by a crash, or taken when the machine had no id yet.
+        // The file is empty after a crash, or if the machine had no ID yet.
         fs::write(&file, "").unwrap();
         assert_eq!(claim_for(dir.path(), "").unwrap(), "");
         assert_eq!(claim_for(dir.path(), "f00d").unwrap(), "f00d");

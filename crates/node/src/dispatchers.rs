@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::node_state::StateWatch;
 
-/// Number of requests that may be in flight on a connection inside of the process.
+/// The maximum number of requests in flight on an in-process connection.
 const LOCAL_BUFFER: usize = 256;
 
 /// Builds a dispatcher each time that this node becomes the leader.
@@ -36,8 +36,8 @@ impl Dispatchers {
         options
     }
 
-    /// Builds the dispatcher for a term of leadership. With `standby`, it continues from the task log that this node has read
-    /// ahead instead of reading the whole log.
+    /// Builds the dispatcher for a term of leadership. With `standby`, it continues from the preloaded task log instead of
+    /// reading the whole log.
     pub(crate) fn build(
         &self,
         term: Term,
@@ -49,13 +49,13 @@ impl Dispatchers {
     }
 }
 
-/// The dispatcher's connections to runners: over the network, or inside of the process for this node's own runner.
+/// The dispatcher's connections to runners: over the network, or in-process for the local runner.
 #[derive(Clone, Debug)]
 struct ToRunners {
     peers: Peers,
     node_state: StateWatch,
     node: NodeId,
-    /// Tokio tasks that drive the connections inside of the process.
+    /// The Tokio tasks that drive the in-process connections.
     local: Arc<Mutex<JoinSet<()>>>,
 }
 
@@ -75,7 +75,7 @@ impl ToRunners {
         let requests = BaseChannel::with_defaults(far).execute(runner.server().serve());
         let mut tasks = self.local.lock().await;
         while tasks.try_join_next().is_some() {}
-        // Both tasks end when the client or the set is dropped.
+        // Both tasks exit when the client or the set is dropped.
         tasks.spawn(async move { drop(dispatch.await) });
         tasks.spawn(requests.for_each_concurrent(LOCAL_BUFFER, |request| request));
         Ok(client)

@@ -1,4 +1,4 @@
-//! Encrypted connections with other machines: the certificates in use, and who may connect without.
+//! TLS for connections with other machines: the current certificates, and the policy for unencrypted peers.
 
 use std::io;
 use std::sync::Arc;
@@ -23,27 +23,27 @@ use crate::config::{self, Config, Problem, TlsPeers};
 use crate::guard::{Mode, opener};
 use crate::tls_state;
 
-/// Interval at which the files of the certificates are looked at.
+/// The interval at which the certificate files are reread.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Shortest time between two attempts to encrypt the connections to a node that could not.
+/// The minimum interval between attempts to upgrade the connections to a node that did not support TLS.
 const TRY_EVERY: Duration = Duration::from_secs(10);
 
-/// Answer to a process on another machine that connects without encryption.
+/// The error message for a remote process that connects without encryption.
 const ENCRYPTED_ONLY: &str = "the node requires TLS for remote connections: configure a node certificate (taskd cert node, then \
      set tls.cert) or a client certificate (taskd cert client, then set TASKD_CERT), or run the command \
      on one of the nodes";
 
-/// Time before the end of a certificate from which on it is reported.
+/// The time before a certificate's expiry at which warnings begin.
 pub(crate) const ENDS_SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
-/// Interval at which the log repeats that a certificate ends soon, or has ended.
+/// The interval between log warnings about an expiring or expired certificate.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Time that an HTTP client has to begin, and to finish its encryption.
+/// The time within which an HTTP client must send its first byte and complete any TLS handshake.
 const HTTPS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Answer to an HTTP client on another machine that does without encryption.
+/// The response to a remote HTTP client that does not use TLS.
 const HTTPS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: \
     text/plain\r\nContent-Length: 46\r\n\r\nthis port requires HTTPS: use an https:// URL\n";
 
@@ -55,7 +55,7 @@ pub(crate) struct Encryption {
     settings: watch::Sender<Settings>,
     /// Certificate for HTTP.
     site: watch::Sender<Option<Site>>,
-    /// State for the other members.
+    /// The TLS state that is published to the other members.
     state: watch::Sender<Arc<TlsState>>,
 }
 
@@ -71,7 +71,7 @@ struct Settings {
     insecure: bool,
 }
 
-/// Certificates as their files are at present, for other nodes and for HTTP.
+/// The results of reading the node certificate and the HTTP certificate.
 type Read = (Result<Option<Credentials>, Problem>, Result<Option<Site>, Problem>);
 
 impl Settings {
@@ -82,7 +82,7 @@ impl Settings {
 }
 
 impl Encryption {
-    /// Encrypts the connections over `network` as the configuration says.
+    /// Creates the encryption for connections over `network`, according to the configuration.
     ///
     /// # Errors
     /// The certificate cannot be used.
@@ -95,11 +95,12 @@ impl Encryption {
         Ok(this)
     }
 
-    /// Puts the certificates and the step of the configuration into effect. Open connections stay, unless their other end is not
-    /// accepted any more.
+    /// Applies the configured certificates and `tls.peers` stage. Open connections stay open unless their peer is no longer
+    /// accepted.
     ///
     /// # Errors
-    /// A certificate cannot be used, or other machines could do without encryption. Nothing has changed then.
+    /// A certificate cannot be used, or a port would be exposed to other machines without encryption. Nothing is changed in that
+    /// case.
     pub(crate) fn apply(&self, config: &Config) -> Result<(), Problem> {
         if let Some(problem) = exposed_ports(config).into_iter().next() {
             return Err(problem);
@@ -154,7 +155,7 @@ impl Encryption {
         tls_state::of(step, &self.tls)
     }
 
-    /// Returns this node's TLS state, and its changes.
+    /// Subscribes to this node's TLS state.
     pub(crate) fn state(&self) -> watch::Receiver<Arc<TlsState>> {
         self.state.subscribe()
     }
@@ -168,12 +169,12 @@ impl Encryption {
         })
     }
 
-    /// Takes up certificates that were read as `settings` say. Each is used if it can be, whatever is wrong with the other. Returns
-    /// whether anything has changed, and what cannot be used.
+    /// Installs certificates that were read with `settings`. Each usable one is installed even if the other is not usable.
+    /// Returns whether anything changed, and the problems.
     fn take_up(&self, settings: &Settings, (credentials, site): Read) -> (bool, Vec<Problem>) {
         let (mut is_new, mut problems) = (false, Vec::new());
         self.settings.send_if_modified(|present| {
-            // A reload may have come while the files were read.
+            // A reload may have changed the settings while the files were being read.
             if present == settings {
                 match credentials.and_then(|credentials| self.unless_worse(credentials)) {
                     Ok(credentials) => is_new |= self.tls.set(credentials),
@@ -192,7 +193,7 @@ impl Encryption {
         (is_new, problems)
     }
 
-    /// Accepts no certificate any more that the access rules deny.
+    /// Rejects the certificates that the access rules deny.
     pub(crate) fn deny(&self, rules: &Mode) {
         let denied = match rules {
             Mode::File(_, rules) => rules.denied_certificates(),
@@ -212,12 +213,11 @@ impl Encryption {
         encrypted_like(&self.network, network)
     }
 
-    /// Returns the certificates in use.
     pub(crate) fn tls(&self) -> tls::Tls {
         self.tls.clone()
     }
 
-    /// Returns the check of whoever connects to this node.
+    /// Returns the admission check for incoming connections.
     pub(crate) fn door(&self) -> Door {
         let this = self.clone();
         Door { tls: self.tls.clone(), admits: Arc::new(move |visitor| this.admit(visitor)) }
@@ -241,15 +241,15 @@ impl Encryption {
         }
     }
 
-    /// Waits until a connection would not be accepted any more, and returns the reason: a connection without encryption ends once
-    /// `tls.peers` requires it.
+    /// Waits until a connection is no longer acceptable, and returns the reason. An unencrypted connection is closed once
+    /// `tls.peers` requires TLS.
     pub(crate) async fn refusal(&self, visitor: Visitor<'_>) -> String {
         let mut settings = self.settings.subscribe();
         loop {
             if let Err(why) = self.admit(&visitor) {
                 return why;
             }
-            // The sender cannot be gone: `self` has it.
+            // This cannot fail, because `self` holds the sender.
             let _ = settings.changed().await;
         }
     }
@@ -260,16 +260,16 @@ impl Encryption {
         certificate.names().iter().any(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)))
     }
 
-    /// Returns the caller who has shown a certificate.
+    /// Returns the caller that a certificate identifies.
     pub(crate) fn caller(&self, certificate: &Certificate) -> Caller {
         let settings = self.settings.borrow();
         let mut names = certificate.names().to_vec();
-        // What all nodes have in common tells nobody apart.
+        // Sort the name that all nodes share last, because it does not identify the caller.
         names.sort_by_key(|name| name.eq_ignore_ascii_case(tls_name(&settings.tls)));
         Caller::Certificate(names)
     }
 
-    /// Describes the certificates that end soon, or have ended.
+    /// Describes the certificates that expire soon or have expired.
     fn ending(&self, now_ms: u64) -> Vec<String> {
         let both = [("tls.cert", self.expires_ms()), ("http.cert", self.http_expires_ms())];
         let soon = now_ms.saturating_add(proto::millis(ENDS_SOON));
@@ -277,14 +277,14 @@ impl Encryption {
         ending.map(|(key, at)| format!("{key} expires on {}", certificates::day(at))).collect()
     }
 
-    /// Takes up renewed files, and warns of certificates that end, until the node ends.
+    /// Loads renewed certificates and warns about expiring ones, until the node stops.
     pub(crate) async fn keep(self, clock: SharedClock, ending: CancellationToken) {
         let mut known = Vec::new();
         let mut log_limiter = LogLimiter::new(WARN_EVERY);
         while ending.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
             let settings = self.settings.borrow().clone();
             let read_as = settings.clone();
-            // The disk may hang.
+            // Read on a blocking thread, because the disk may hang.
             let reading = tokio::task::spawn_blocking(move || read_as.read());
             let Some(Ok(read)) = ending.run_until_cancelled(reading).await else { continue };
             let (is_new, problems) = self.take_up(&settings, read);
@@ -302,17 +302,17 @@ impl Encryption {
         }
     }
 
-    /// Returns whether HTTP callers without a token may do what an open node lets everybody do. With HTTPS, strangers on other
-    /// machines reach the port, who have shown no certificate.
+    /// Returns whether HTTP callers without a token get the full access of an open node. With HTTPS, remote callers can reach the
+    /// port without presenting a certificate.
     pub(crate) fn trusts_http_callers(&self) -> bool {
         let settings = self.settings.borrow();
         settings.insecure || settings.http.cert.is_none()
     }
 
-    /// Encrypts an HTTP connection if the node has a certificate for that. `None` if it has ended, or lacks the encryption: only
-    /// connections from loopback addresses may.
+    /// Performs the TLS handshake of an HTTP connection if the node has an HTTP certificate. Returns the stream and whether it is
+    /// encrypted.
     ///
-    /// The flag is true if the connection is encrypted.
+    /// Returns `None` if the connection was closed, or if it is unencrypted and does not come from a loopback address.
     pub(crate) async fn receive_http(
         &self,
         stream: Box<dyn Duplex>,
@@ -328,7 +328,7 @@ impl Encryption {
             if remote.ip().to_canonical().is_loopback() {
                 return Some((stream, false));
             }
-            // Who has gone needs no answer.
+            // Writing fails if the client has disconnected, which is harmless.
             let _ = stream.write_all(HTTPS_ONLY).await;
             let _ = stream.shutdown().await;
             None
@@ -360,7 +360,7 @@ impl Encryption {
         self.site.borrow().as_ref().map(Site::expires_ms)
     }
 
-    /// Returns the addresses of nodes without encryption that may have it by now.
+    /// Returns the addresses of unencrypted peers that are due for another TLS attempt.
     pub(crate) fn worth_a_try(&self) -> Vec<String> {
         self.network.unencrypted_since(TRY_EVERY)
     }
@@ -375,8 +375,8 @@ impl Encryption {
     }
 }
 
-/// Returns whether a connection comes from another machine. `opener` asks the kernel, which answers for processes of this machine. If
-/// it does not answer, only loopback addresses are surely near.
+/// Returns whether a connection comes from another machine. `opener` queries the kernel, which identifies local processes. If the
+/// query fails, only loopback addresses count as local.
 fn is_far(origin: Origin, opener: impl Fn(Origin) -> io::Result<Opener>) -> bool {
     match (opener(origin), origin) {
         (Ok(opener), _) => opener == Opener::Elsewhere,
@@ -463,7 +463,7 @@ mod tests {
         assert!(matches!(&*problems, [problem] if problem.key == "http.cert"), "{problems:?}");
         assert_eq!(encryption.http_expires_ms(), before, "the one in use stays");
 
-        // What was read before a reload is not taken up after it.
+        // Files that were read before a reload are not installed after it.
         let read = settings.read();
         config.tls.cert = Some(write("other.pem", 30));
         config.http.cert = None;

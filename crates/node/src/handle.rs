@@ -1,4 +1,4 @@
-//! Handles of a running node, for the program that started it.
+//! The handle to a running node, for the application that started it.
 
 use std::time::Duration;
 

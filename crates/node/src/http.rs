@@ -13,17 +13,18 @@ use web::{Slot, Slots};
 use crate::config::{Config, Http};
 use crate::error::StartError;
 
-/// Upper bound on open connections. They are counted apart from those of nodes, so that neither can shut out the other.
+/// The maximum number of open connections. They are counted separately from RPC connections, so that neither can lock out the
+/// other.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Upper bound on further connections, which get only health checks: whoever takes all places must not make the node look dead.
+/// The maximum number of additional connections, which serve only health checks. A client that takes all regular slots must not
+/// make the node appear dead.
 const CHECKS_MAX: usize = 64;
 
-/// Pause after the operating system failed to accept a connection. The usual cause, a lack of file descriptors, does not pass at
-/// once.
+/// The pause after `accept` fails. The usual cause, a lack of file descriptors, does not clear immediately.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Shortest time between two log lines about that.
+/// The minimum interval between log lines about failures of `accept`.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Returns the host names that the node accepts regardless of its certificates: `http.names`, its ID and its advertised host.
@@ -65,7 +66,7 @@ impl std::fmt::Debug for HttpPort {
 }
 
 impl HttpPort {
-    /// Listens on the configured address. `None` if there is none, or if it is optional and taken.
+    /// Listens on the configured address. `None` if there is none, or if it is optional and cannot be bound.
     pub(crate) async fn open(network: &SharedNetwork, http: &Http) -> Result<Option<Self>, StartError> {
         let address = http.address().map_err(|problem| StartError::Config(vec![problem]))?;
         let Some(address) = address else { return Ok(None) };
@@ -110,7 +111,6 @@ impl HttpPort {
         }
     }
 
-    /// Returns the listening address.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.acceptor.local_addr()
     }

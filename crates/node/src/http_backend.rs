@@ -1,4 +1,4 @@
-//! The node behind the crate `web`: health checks, metrics and the guarded API, for one HTTP connection.
+//! The node's backend for the `web` crate: health checks, metrics and the guarded API for one HTTP connection.
 
 use std::sync::Arc;
 
@@ -27,14 +27,14 @@ pub(crate) struct NodeParts {
     pub(crate) outage: OutageProbe,
 }
 
-/// The node as one HTTP connection sees it.
+/// The backend for one HTTP connection.
 #[derive(Debug)]
 pub(crate) struct HttpConnection {
     node: NodeParts,
     opener: Opener,
     origin: Origin,
     encrypted: bool,
-    /// Origin of the connection, for records.
+    /// The origin of the connection, for the audit log.
     from: String,
     /// Whether the opener runs a proxy. One check suffices, because a proxy exists before its connections.
     runs_proxy: OnceCell<bool>,

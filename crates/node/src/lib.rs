@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //!
-//! The library installs no signal handler and no log subscriber, and never exits the process. A node that hangs needs its
-//! process ended: the caller's [`HangPolicy`] does that.
+//! The library installs no signal handler and no log subscriber, and never exits the process. If a node hangs, the caller's
+//! [`HangPolicy`] must terminate the process.
 //!
 //! **Invariant:** the modules import each other without cycles, and only `builder` imports `wiring`.
 //!
@@ -24,7 +24,7 @@
 //! |---|---|
 //! | [`config`] | the configuration, and its sources |
 //! | [`service`] | task services written in Rust |
-//! | [`telemetry`] | the program's log |
+//! | [`telemetry`] | the daemon's log |
 //! | `supervisor` | one owner loop that starts, watches and stops every component |
 //! | `wiring` | the composition root: builds every component |
 //! | `node_state` | the state that the supervisor publishes, and that all other parts read |
@@ -36,11 +36,11 @@
 //! | `hardware` | distinguishes the machine from a clone of its disk |
 //! | `outage` | detects a cluster-wide outage of ZooKeeper, during which the node stays ready |
 //! | `guard` | access control in front of the API |
-//! | `http`, `http_backend` | the HTTP port, and the node behind the crate `web` |
-//! | `api_server`, `links` | calls of clients, and of runners to the leader |
-//! | `metrics` | what Prometheus reads |
+//! | `http`, `http_backend` | the HTTP port, and the backend for the `web` crate |
+//! | `api_server`, `links` | serves the calls of clients, and those of runners to the leader |
+//! | `metrics` | the Prometheus metrics |
 //! | `tls_state` | the TLS state that the node publishes, and the heartbeats of an excluded node |
-//! | `status` | collects the facts for `cluster status` |
+//! | `status` | collects the data for `cluster status` |
 
 pub mod config;
 pub mod service;

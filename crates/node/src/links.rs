@@ -25,8 +25,8 @@ use client::net::{Peers, forget_if_silent};
 /// Timeout of a runner's report of finished attempts. Long enough for the leader to write to disk.
 const REPORT_WITHIN: Duration = Duration::from_secs(3);
 
-/// Upper bound on the time that a newly elected leader delays its answer to a heartbeat until it is ready. With an answer of "not
-/// leading yet", the runner would start no task before its next heartbeat.
+/// The maximum time that a newly elected leader delays its response to a heartbeat until it is ready. After a "not leading"
+/// response, the runner would start no task before its next heartbeat.
 const SERVES_SOON: Duration = Duration::from_secs(1);
 
 fn context_for(within: Duration) -> Context {
@@ -109,7 +109,7 @@ impl runner::LeaderLink for ToLeader {
                 Found::Here(handle) => handle.heartbeat(beat).await.map_err(LinkError::NotLeading),
                 Found::There(address, client) => {
                     let begun = self.clock.now();
-                    // Recorded in advance, because the runner abandons a heartbeat that is not answered in time.
+                    // Recorded in advance, because the runner abandons a heartbeat that gets no response in time.
                     self.node_state.peer_history().leader_silent(&address, begun);
                     let answer = client.heartbeat(tarpc::context::current(), beat).await;
                     self.answer(&address, begun, answer)
@@ -173,10 +173,10 @@ pub(crate) fn next_leader(view: &View, to: Option<&NodeId>) -> Option<(NodeId, S
     Some((member.node.clone(), member.address.clone()))
 }
 
-/// Asks the next leader, at `address`, to read the task log within the given time.
+/// Requests that the next leader, at `address`, preload the task log within the given time.
 ///
 /// # Errors
-/// The node has not read the log; the text says why.
+/// The node has not read the log. The message gives the reason.
 ///
 /// # Cancel safety
 /// Dropping the future does not cancel the request.
@@ -186,7 +186,7 @@ pub(crate) async fn prepare(peers: &Peers, address: &str, within: Duration) -> R
     answer.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-/// Server for [`ToLeader`]: answers the heartbeats and reports of runners while this node leads.
+/// The server for [`ToLeader`]. It handles the heartbeats and reports of runners while this node leads.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderServer {
     pub(crate) node_state: StateWatch,
@@ -220,7 +220,7 @@ impl LeaderServer {
                 node_state.changed().await;
             }
         };
-        // After the timeout, the result below says "not leading".
+        // After a timeout, the call below returns `NotLeading`.
         let _ = tokio::time::timeout(SERVES_SOON, serves).await;
         self.dispatcher()
     }

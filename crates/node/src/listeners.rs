@@ -1,4 +1,4 @@
-//! The node's ways in: its port, the Unix socket for the users of its machine, and the port for HTTP.
+//! The node's listeners: the RPC port, the Unix socket for local users, and the HTTP port.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,19 +32,19 @@ impl From<Arrival> for Accepted {
     }
 }
 
-/// The node's listeners. Each has its own limits, so that whoever floods the port shuts out nobody on this machine.
+/// The node's listeners. Each has its own limits, so that a flood on the port does not lock out local users.
 #[derive(Debug)]
 pub(crate) struct Listeners {
     port: Listener,
     /// `None` if the node has no Unix socket.
     socket: Option<Listener>,
-    /// `None` if the node serves HTTP on no port of its own.
+    /// `None` if the node has no HTTP port.
     http: Option<HttpPort>,
 }
 
 impl Listeners {
-    /// Listens on the ports and the socket that the configuration names. Replaces port 0 in it by the port that the system picked,
-    /// which other nodes and clients need.
+    /// Listens on the configured ports and socket. Replaces port 0 in the configuration with the assigned port, which other nodes
+    /// and clients need.
     pub(crate) async fn open(
         network: &SharedNetwork,
         config: &mut Config,
@@ -82,25 +82,25 @@ impl Listeners {
     }
 }
 
-/// Lowers the limits of the Unix socket if the process may open few `files`: of those, open connections may use half, and handshakes
-/// too. Since one user gets a quarter of either, it leaves the node most of its files.
+/// Caps each limit of the Unix socket at half of the process's open file limit `files`. A single user gets a quarter of each
+/// limit, which leaves the node most of its file descriptors.
 fn affordable(limits: Limits, files: Option<u64>) -> Limits {
     let half = files.map_or(usize::MAX, |files| usize::try_from(files / 2).unwrap_or(usize::MAX)).max(1);
     let Limits { connections_max, handshakes_max } = limits;
     Limits { connections_max: connections_max.min(half), handshakes_max: handshakes_max.min(half) }
 }
 
-/// Whether the node is to have a Unix socket.
+/// Whether the node should listen on a Unix socket.
 #[derive(Debug, PartialEq, Eq)]
 enum Wish {
     Without,
-    /// The node has the socket by default, and does without it if need be.
+    /// The socket is the default one, and the node runs without it if binding fails.
     IfPossible(PathBuf),
     Required(PathBuf),
 }
 
 impl Wish {
-    /// By default, a node has the socket at `default` if it is the one that this machine's users mean when they name none: it
+    /// Determines the socket for `node`. Unless one is configured, only the machine's primary node uses `default`: the node that
     /// runs as root and listens on the default port.
     fn of(node: &config::Node, is_root: bool, default: &Path) -> Self {
         match &node.socket {

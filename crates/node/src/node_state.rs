@@ -19,23 +19,23 @@ pub(crate) struct Busy {
     pub(crate) since: Instant,
 }
 
-/// A stop of the node that has begun.
+/// A shutdown in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ending {
     pub(crate) since: Instant,
-    /// Time at which the process ends at the latest.
+    /// The deadline by which the process exits.
     pub(crate) by: Instant,
     /// The failure that caused the stop; `None` if it was requested.
     pub(crate) failure: Option<String>,
 }
 
-/// A component that blocks its thread, as the watchdog has noticed.
+/// A component that the watchdog has found blocking its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wedged {
     pub(crate) component: &'static str,
     pub(crate) phase: &'static str,
     pub(crate) since: Instant,
-    /// Time at which the watchdog ends the process if the component still blocks its thread.
+    /// The time at which the watchdog terminates the process if the component still blocks its thread.
     pub(crate) ends_at: Instant,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct NodeState {
     pub(crate) stage: String,
     /// Activities that the node has to finish before it can lead.
     pub(crate) busy: Vec<Busy>,
-    /// The stop of the node, once it has begun.
+    /// The shutdown, once it has begun.
     pub(crate) ending: Option<Ending>,
     /// The component that blocks its thread. `None` if no component does.
     pub(crate) wedged: Option<Wedged>,
@@ -72,9 +72,9 @@ pub(crate) struct NodeState {
     pub(crate) pending_since: BTreeMap<NodeId, Instant>,
     /// Reason why the node cannot join the cluster or lead it at the moment.
     pub(crate) trouble: Option<String>,
-    /// Problem that a person has to solve before this node can join the cluster, and what to do.
+    /// A problem that an operator must solve before this node can join the cluster, with a hint.
     pub(crate) barrier: Option<Advice>,
-    /// What this node remembers about the other nodes, such as how often they have joined.
+    /// The recorded history of the other nodes, such as how often they have joined.
     pub(crate) peer_history: PeerHistory,
     /// Addresses of the coordination service, `HOST:PORT,…`.
     pub(crate) hosts: String,
@@ -83,7 +83,7 @@ pub(crate) struct NodeState {
 }
 
 impl NodeState {
-    /// Records what the node is doing now. Returns true if that has changed. An activity that goes on keeps its start time.
+    /// Records the node's current activities, and returns true if they changed. An ongoing activity retains its start time.
     pub(crate) fn turn(
         &mut self,
         stage: String,
@@ -129,7 +129,7 @@ impl StateWatch {
         self.0.borrow().view.clone()
     }
 
-    /// Returns what this node remembers about the other nodes, such as how often they have joined.
+    /// Returns the recorded history of the other nodes, such as how often they have joined.
     pub(crate) fn peer_history(&self) -> PeerHistory {
         self.0.borrow().peer_history.clone()
     }
@@ -155,7 +155,7 @@ impl StateWatch {
         self.0.borrow().clone()
     }
 
-    /// Waits until the node's state changes. Waits forever once the node has ended. Cancel safe.
+    /// Waits until the node's state changes. Waits forever once the node has stopped. Cancel safe.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending::<()>().await;

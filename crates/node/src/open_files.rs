@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use runner::ShimProgram;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The soft limit that the daemon wants. It covers all connection limits, and equals `LimitNOFILE` of the systemd units.
+/// The target soft limit. It covers all connection limits, and equals `LimitNOFILE` in the systemd units.
 const OPEN_FILES: u64 = 65_536;
 
-/// Raises the soft limit on open files of this process as far as the hard limit allows. Returns the shim command for the taskd
-/// binary `program`, which restores the previous limit for tasks: programs that use `select(2)` fail with higher descriptors.
+/// Raises this process's soft limit on open files, up to the hard limit. Returns the shim command for the taskd binary `program`,
+/// which restores the previous limit for tasks, because `select(2)` fails with higher descriptors.
 pub fn raise_open_files(program: PathBuf) -> ShimProgram {
     let mut args = vec!["shim".to_owned()];
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

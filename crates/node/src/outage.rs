@@ -1,4 +1,4 @@
-//! Detects whether a node without ZooKeeper shares that condition with the cluster, or is cut off alone.
+//! Detects whether the whole cluster has lost ZooKeeper, or only this node has.
 //!
 //! `/readyz` passes during a cluster-wide outage, because workers can renew their leases only through a node that their load
 //! balancer uses. The result must not depend on promises, which exist only after a worker's request has arrived.

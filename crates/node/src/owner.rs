@@ -1,9 +1,9 @@
-//! The last user of a data directory, recorded at each start. The next start checks that this node no longer runs before it
-//! ends or deletes anything.
+//! The record of the last node that used a data directory, written at each start. The next start checks that the recorded node is
+//! no longer running before it terminates or deletes anything.
 //!
-//! A node ends the commands that an earlier daemon left in its directory, and removes that daemon's ZooKeeper nodes. In a
-//! copy of a running node's directory, all of them still belong to the original. A node that cannot rule out such an
-//! original leaves them to the fence and to the session timeout.
+//! A node terminates the commands that an earlier daemon left in its directory, and removes that daemon's znodes. In a copy of a
+//! running node's directory, all of them still belong to the original. A node that cannot rule out such an original leaves them
+//! to the fence and to the session timeout.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -23,7 +23,7 @@ use client::net::{Identity, SharedNetwork, connect_api};
 /// Name of the file in the data directory that records which node uses the directory.
 const FILE: &str = "owner.json";
 
-/// Timeout for the node at the recorded address. After a crash nothing listens there, and the connection is refused at once.
+/// The timeout for querying the node at the recorded address. After a crash, the connection is refused immediately.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Record of the node that last used a data directory.
@@ -49,11 +49,11 @@ pub(crate) struct Copied {
 }
 
 impl Owner {
-    /// Fails if the data directory at `path` is a copy, and the node that uses the original still runs. Call it with the
-    /// directory locked.
+    /// Fails if the data directory at `path` is a copy, and the node that uses the original is still running. The directory must
+    /// be locked.
     ///
-    /// An unreadable record, or an address at which nothing answers, counts as "does not run", so that restarted and restored
-    /// nodes can start.
+    /// If the record is unreadable or its address does not respond, the node counts as not running, so that restarted and
+    /// restored nodes can start.
     pub(crate) async fn check(path: &Path, network: &SharedNetwork) -> Result<(), Copied> {
         let Some(owner) = read(path) else { return Ok(()) };
         let lives = is_locked_elsewhere(path, &owner.directory) || owner.answers(network).await;
@@ -75,8 +75,8 @@ impl Owner {
         AtomicFile::new(&path.join(FILE), &path.join("owner.json.new")).replace(&serde_json::to_vec(self)?)
     }
 
-    /// True if the node process that wrote this record still answers at its address. A restarted node at the same address does
-    /// not count.
+    /// Returns true if the process that wrote this record still responds at its address. A restarted node at the same address
+    /// does not count.
     async fn answers(&self, network: &SharedNetwork) -> bool {
         let ask = async {
             let identity = Identity::client();
@@ -96,7 +96,7 @@ fn read(path: &Path) -> Option<Owner> {
     serde_json::from_slice(&fs::read(path.join(FILE)).ok()?).ok()
 }
 
-/// True if `recorded` is another directory than `here`, and a daemon on this machine has locked it.
+/// Returns true if `recorded` is a different directory than `here`, and a local daemon has locked it.
 fn is_locked_elsewhere(here: &Path, recorded: &Path) -> bool {
     let inode = |path: &Path| fs::metadata(path.join("lock")).map(|file| (file.dev(), file.ino())).ok();
     let Some(theirs) = inode(recorded).filter(|theirs| Some(*theirs) != inode(here)) else { return false };

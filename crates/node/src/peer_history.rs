@@ -1,4 +1,4 @@
-//! History for `cluster status`: the leader's silence, and members that join again and again.
+//! History for `cluster status`: how long the leader has been unresponsive, and which members rejoin repeatedly.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,27 +9,26 @@ use diagnosis::input::Flapping;
 use lifecycle::Mutex;
 use proto::NodeId;
 
-/// Time for which the joins of a node are remembered.
+/// The window in which a node's joins are counted.
 const JOINS_WITHIN: Duration = Duration::from_secs(600);
 
-/// Number of joins that are remembered for each node.
+/// The maximum number of joins that are retained for each node.
 const JOINS_MAX: usize = 16;
 
-/// Number of nodes whose joins are remembered.
+/// The number of tracked nodes at which those without a recent join are purged.
 const NODES_MAX: usize = 4_096;
 
 /// Number of joins within [`JOINS_WITHIN`] at which a node is reported as unstable.
 const FLAPS_FROM: usize = 4;
 
-/// What a node remembers about the other nodes: when they joined the cluster, and since when the leader has not answered. Clones
-/// share the memory.
+/// The times at which other nodes joined the cluster, and since when the leader has been unresponsive. Clones share the history.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerHistory(Arc<Mutex<Remembered>>);
 
 #[derive(Debug, Default)]
 struct Remembered {
-    /// Address of a leader that does not answer, and the time of the first call that it did not answer. `None` if the leader
-    /// answered the last call.
+    /// The address of an unresponsive leader, and the start of the first call without a response. `None` if the leader responded
+    /// to the last call.
     silent: Option<(String, Instant)>,
     joins: BTreeMap<NodeId, Joins>,
 }
@@ -37,17 +36,17 @@ struct Remembered {
 #[derive(Debug, Default)]
 struct Joins {
     at: VecDeque<Instant>,
-    /// Highest sequence number that the node has had as a member. It gets a higher number each time that it joins.
+    /// The highest member sequence number that the node has had. Each join assigns a higher one.
     last: Option<u64>,
 }
 
 impl PeerHistory {
-    /// Records that the leader answered a call.
+    /// Records that the leader responded to a call.
     pub(crate) fn leader_answered(&self) {
         self.0.lock().silent = None;
     }
 
-    /// Records that a call to the leader at `address`, started at `begun`, was not answered.
+    /// Records that a call to the leader at `address`, started at `begun`, got no response.
     pub(crate) fn leader_silent(&self, address: &str, begun: Instant) {
         let mut remembered = self.0.lock();
         if remembered.silent.as_ref().is_none_or(|(known, _)| known != address) {
@@ -55,14 +54,14 @@ impl PeerHistory {
         }
     }
 
-    /// Returns the time for which the leader at `address` has not answered; `None` if it answered the last call.
+    /// Returns how long the leader at `address` has been unresponsive. `None` if it responded to the last call.
     pub(crate) fn silent_for(&self, address: &str, now: Instant) -> Option<Duration> {
         let remembered = self.0.lock();
         let (_, since) = remembered.silent.as_ref().filter(|(known, _)| known == address)?;
         Some(now.since(*since))
     }
 
-    /// Records the present members, each with its sequence number, to notice nodes that have joined again.
+    /// Records the current members and their sequence numbers, to detect nodes that have rejoined.
     pub(crate) fn members<'a>(&self, members: impl Iterator<Item = (&'a NodeId, u64)>, now: Instant) {
         let mut remembered = self.0.lock();
         for (node, sequence) in members {
@@ -70,7 +69,7 @@ impl PeerHistory {
                 remembered.joins.retain(|_, joins| joins.recent(now) > 0);
             }
             let joins = remembered.joins.entry(node.clone()).or_default();
-            // Two members with the same id alternate in the list, which is no flapping.
+            // Two members with the same ID alternate in the list, which does not count as flapping.
             if joins.last.is_none_or(|known| sequence > known) {
                 joins.last = Some(sequence);
                 joins.at.push_back(now);
@@ -128,7 +127,7 @@ mod tests {
         for turn in 0..5 {
             let members = [(&calm, 1), (&busy, 10 + turn)];
             memory.members(members.into_iter(), at(100 * turn));
-            // The same list again is no news.
+            // Repeating the same list records no join.
             memory.members(members.into_iter(), at(100 * turn + 1));
         }
         let flapping = Flapping { node: busy, again: 4, span: Duration::from_secs(400) };

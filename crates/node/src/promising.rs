@@ -14,7 +14,7 @@ use crate::node_state::NodeState;
 /// The time for which a serving leader continues to promise. It covers the reconnection of all nodes after an outage.
 const PATIENCE_MAX: Duration = Duration::from_secs(15);
 
-/// The same for short fences. Reconnecting takes a few seconds regardless of the fence.
+/// The lower bound of that time, for short fences. Reconnecting takes a few seconds regardless of the fence.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
 
 /// Returns the settings for this node's promises.

@@ -1,4 +1,4 @@
-//! Reloading a node's configuration file: some values apply at once, the others at the next start.
+//! Reloads a node's configuration file. Some values apply immediately, and the others at the next start.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub struct Reloader {
     pools: Vec<Peers>,
 }
 
-// Its parts are consistent after a panic, as those of the first release were: programs may rely on it.
+// The state stays consistent after a panic. The first release implemented these traits, so applications may rely on them.
 impl UnwindSafe for Reloader {}
 impl RefUnwindSafe for Reloader {}
 
@@ -63,7 +63,7 @@ impl Reloader {
         let mut running = self.running.lock();
         let mut new = new.clone();
         if new.access == Access::default() && data_dir::was_private(&running.node.data_dir) {
-            // As at a start.
+            // Apply the same rule as at startup.
             new.access.open = Some(false);
         }
         let (before, after) = (leaves(&running), leaves(&new));
@@ -92,7 +92,8 @@ impl Reloader {
             reloaded.at_next_start.push("access to the embedded keeper's port".to_owned());
         }
         running.access.clone_from(&new.access);
-        // The node's id and its addresses stay until the next start, so that the new encryption has to suit the present ones.
+        // The node's ID and addresses do not change until the next start, so validate the new TLS settings against the current
+        // ones.
         let mut wanted = running.clone();
         (wanted.tls, wanted.node.insecure) = (new.tls.clone(), new.node.insecure);
         (wanted.http.cert, wanted.http.key) = (new.http.cert.clone(), new.http.key.clone());
@@ -151,14 +152,14 @@ impl Reloader {
 }
 
 impl Reloader {
-    /// Puts the access rules into effect. Returns a line if they have changed, as an error if they have to wait for the next start:
-    /// `as_root` says that submitters would be root until then.
+    /// Applies the access rules, and returns a description if they changed. The description is an error if the rules must wait
+    /// for the next start. `as_root` means that the commands of submitters would run as root until then.
     fn reload_access(&self, mode: Mode, as_root: bool) -> Option<Result<String, String>> {
         if *self.gate.mode() == mode {
             return None;
         }
         let is_open = *self.gate.mode() == Mode::Open;
-        // Where everybody could do everything, submitters gain nothing.
+        // On an open node, submitters gain no access that they did not already have.
         if as_root && !is_open && matches!(&mode, Mode::File(_, rules) if rules.has_submitters()) {
             return Some(Err(
                 "access: the new rules define submitters, whose commands would run as root until \
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
     use crate::config::Vip;
 
-    /// A node whose data is in `dir`, which says whether it was private.
+    /// Returns the configuration of a node with the data directory `dir`, which records whether the node was private.
     fn config(dir: &TempDir, backend: VipBackend) -> Config {
         let mut config = Config::new("n1".parse().unwrap(), "zk:2181");
         config.node.data_dir = dir.path().to_owned();
@@ -240,7 +241,7 @@ mod tests {
         let facts = seen.borrow_and_update().clone();
         assert_eq!((facts.interface("storage"), &*facts.labels["zone"], facts.scripts), ("eth2", "a", true));
 
-        // What waits is said each time, until the node is started anew.
+        // Each reload reports the pending changes again, until the node is restarted.
         let again = reloader.reload(&new);
         assert_eq!((again.now.as_slice(), again.at_next_start.as_slice()), (&[][..], &at_next_start[1..]));
         assert!(!seen.has_changed().unwrap());
@@ -287,7 +288,7 @@ mod tests {
         let (facts, _seen) = watch::channel(vips::facts(&running));
         let reloader = reloader(&running, facts, Mode::Open).await;
 
-        // The port that other machines reach stays open until the node is started anew, and so does its encryption.
+        // The externally reachable port stays open until a restart, so it must stay encrypted.
         let mut new = running.clone();
         new.node.listen = "127.0.0.1:10601".parse().unwrap();
         new.tls.cert = None;

@@ -36,10 +36,10 @@ use crate::supervisor::watchdog::Watchdog;
 use crate::supervisor::{self, Components, StopReport, StopRequester, Supervisor};
 use crate::vips::AddressAccess;
 
-/// Upper bound on waiting for the reader of the task log to end, once the rest of the node has ended.
+/// The maximum time to wait for the background tasks, such as the standby reader, after the rest of the node has stopped.
 const READER_ENDS_WITHIN: Duration = Duration::from_millis(200);
 
-/// Upper bound on telling HTTP clients that the node ends.
+/// The maximum time for notifying HTTP clients that the node is stopping.
 const VISITS_END_WITHIN: Duration = Duration::from_millis(200);
 
 /// Upper bound on writing the last entries of the audit log.
@@ -64,8 +64,8 @@ pub(crate) struct NodeTask {
     pub(crate) exclusive: Exclusive,
 }
 
-/// Locks that keep other daemons away from this node's data directory and from this machine's virtual IPs, and the encrypted ways to
-/// ZooKeeper. Released last.
+/// The locks that exclude other daemons from this node's data directory and this machine's virtual IPs, and the TLS tunnel to
+/// ZooKeeper. They are released last.
 #[derive(Debug)]
 #[expect(dead_code, reason = "held, not read")]
 pub(crate) struct Exclusive {
@@ -75,7 +75,7 @@ pub(crate) struct Exclusive {
 }
 
 impl NodeTask {
-    /// Runs the supervisor, and answers connections until it has ended.
+    /// Runs the supervisor, and serves connections until it exits.
     pub(crate) async fn run(self, stop: StopRequester) -> StopReport {
         let Self { supervisor, components, mut listeners, servers, reader, settler, prober, .. } = self;
         let Self { audit, notifiers, stalls, clock, failpoints, watchdog, exclusive, .. } = self;
@@ -122,7 +122,7 @@ impl NodeTask {
         };
         connections.shutdown().await;
         http.end();
-        // What is streamed ends by itself, so that its readers can tell a stop from a lost connection.
+        // Let streamed responses finish gracefully, so that their readers can distinguish a shutdown from a lost connection.
         let _ =
             tokio::time::timeout(VISITS_END_WITHIN, async { while visits.join_next().await.is_some() {} })
                 .await;
@@ -133,11 +133,11 @@ impl NodeTask {
             tokio::time::timeout(READER_ENDS_WITHIN, async { while reading.join_next().await.is_some() {} })
                 .await;
         reading.shutdown().await;
-        // After the connections, whose last calls are recorded as they end.
+        // Stop the audit log after the connections, whose last calls are recorded as they close.
         audit.stop(AUDIT_ENDS_WITHIN).await;
         drop(listeners);
         supervisor::record(&failpoints, &clock, "close", "listener");
-        // The watchdog guards the stop until here.
+        // The watchdog monitors the shutdown up to this point.
         drop(watchdog);
         drop(exclusive);
         report
@@ -187,7 +187,7 @@ impl Servers {
         server.serve(stream, Arc::new(HttpConnection::new(parts, opener, origin, encrypted)), slot).await;
     }
 
-    /// Returns the kernel's word on who opened a connection.
+    /// Queries the kernel for the process that opened a connection.
     fn opener(&self, origin: Origin) -> Opener {
         guard::opener(origin).unwrap_or_else(|error| {
             if let Some(suppressed) = self.gate.warning_due() {
@@ -197,7 +197,7 @@ impl Servers {
         })
     }
 
-    /// Serves one connection until its client disconnects, or lacks the encryption that is required by now.
+    /// Serves one connection until its client disconnects, or until it no longer meets the encryption requirements.
     async fn answer_while_accepted(self, incoming: Incoming) {
         let (encryption, origin) = (self.encryption.clone(), incoming.origin);
         let (certificate, node) = (incoming.certificate.clone(), incoming.peer.node.clone());
@@ -227,7 +227,7 @@ impl Servers {
             let named = audit::Caller { who: caller.to_string(), from };
             let audit = api.options.audit.clone();
             let recorded = Recorded::new(api.of(&caller).serve(), audit.clone(), named.clone());
-            // Callers who may not submit have no use for large requests, and get one share of the budget together.
+            // Callers that may not submit need no large requests, so they all use a single share of the budget.
             let may_submit = gate.role(&caller) >= Role::Submitter || !gate.grants(&caller).is_empty();
             let account = if may_submit { named.who.clone() } else { String::new() };
             let guard = Guard::new(recorded, gate, audit, (caller, named), is_node);
@@ -242,7 +242,7 @@ impl Servers {
                 Wanted::Api => {}
                 Wanted::Leader => serve(incoming, leader.serve()).await,
                 Wanted::Runner => {
-                    // Until the runner runs, such connections are closed, and the peer connects again.
+                    // Until the runner has started, close such connections. The peer reconnects.
                     if let Some(runner) = node_state.runner() {
                         serve(incoming, runner.server().serve()).await;
                     }
@@ -252,7 +252,7 @@ impl Servers {
         if is_node {
             return served.await;
         }
-        // A process that is no node may act as one only while everybody may do everything.
+        // A process that is not a node may act as one only while this node is open.
         tokio::select! {
             biased;
             () = gate.closed() => {

@@ -62,7 +62,7 @@ impl<S: Service> runner::TaskService for Typed<S> {
     fn prepare(&self, mut task: runner::Task) -> Result<Work, Unfit> {
         let payload = match parse::<S::Payload>(&std::mem::take(&mut task.payload)) {
             Ok(payload) => payload,
-            // Not "unfit", which would try another node: no node can read this payload.
+            // Fail permanently instead of returning `Unfit`, which would try another node: no node can parse this payload.
             Err(what) => {
                 let message = format!("invalid payload for kind {:?}: {what}", self.kind);
                 return Ok(Work::InProcess(Box::pin(std::future::ready(Err(WorkError {

@@ -1,13 +1,14 @@
 //! Applies the jobs, schedules, quotas and notification targets of the cluster configuration while this node leads.
 //!
 //! ```text
-//! config in ZooKeeper ──follow──► Settler ──configure──► dispatcher, which knows the revision that it is in line with
+//! config in ZooKeeper ──follow──► Settler ──configure──► dispatcher, which records the revision that it has applied
 //!                                    ▲ └──────targets───► notifier
 //! an apply ──commit, then settle─────┘
 //! ```
 //!
-//! An apply commits the revision once. Whoever leads then does the rest, as often as it takes: a new leader looks at the revision
-//! first of all. Since one task reads the revisions and passes them on, a later one is never followed by an earlier one.
+//! An apply commits the revision once. The current leader then reconciles the cluster with it, and retries until that succeeds. A
+//! new leader starts by reading the revision. A single task reads and forwards the revisions, so they are never applied out of
+//! order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use vip::store::{OwnedConfig, Store};
 
 use crate::node_state::StateWatch;
 
-/// Pause after something could not be done, for example because the task log was full.
+/// The delay before retrying an incomplete reconciliation, for example after the task log was full.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
 /// Number of applies that may wait for the [`Settler`].
@@ -36,13 +37,13 @@ const WANTED_MAX: usize = 8;
 /// Timeout of applying a revision's jobs, schedules, quotas and notification targets.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Number of unreadable lines that a message names.
+/// The maximum number of invalid lines that an error message lists.
 const LINES_MAX: usize = 5;
 
-/// Request of an apply that has committed its revision.
+/// A request to reconcile a revision that was just committed.
 #[derive(Debug)]
 struct Wanted {
-    /// True if changes by hand are to be reverted.
+    /// Whether to revert manual changes.
     again: bool,
     reply: oneshot::Sender<Result<Vec<String>, ApiError>>,
 }
@@ -59,9 +60,9 @@ pub(crate) struct Settler {
     layout: Layout,
     clock: SharedClock,
     failpoints: Failpoints,
-    /// True if changes by hand are still to be reverted, because the dispatcher has not answered yet.
+    /// Whether manual changes still have to be reverted, because no call to the dispatcher has succeeded yet.
     again: bool,
-    /// What could not be done at the last attempt, so that it is logged once.
+    /// The problems of the last attempt, retained so that they are logged only once.
     trouble: Vec<String>,
     /// The notification targets of the revision that was read last in the current term.
     targets: watch::Sender<notify::Targets>,
@@ -75,7 +76,6 @@ struct Term {
     link: Link,
 }
 
-/// Creates a [`Settler`], and the handle that sends requests to it.
 pub(crate) fn new(
     node_state: StateWatch,
     layout: Layout,
@@ -88,11 +88,11 @@ pub(crate) fn new(
 }
 
 impl SettlerHandle {
-    /// Applies the current revision, and returns what could not be done yet, one line each. With
-    /// `again`, changes by hand are reverted too.
+    /// Applies the current revision, and returns one line for each change that is still pending. With `again`, also reverts
+    /// manual changes.
     ///
     /// # Errors
-    /// This node does not lead, or did not finish in time. The next leader finishes then.
+    /// This node does not lead, or did not finish in time. The next leader then finishes the work.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the request.
@@ -108,10 +108,10 @@ impl SettlerHandle {
     }
 }
 
-/// Runs `work` on a thread of its own. Reading and comparing the largest configuration would hold up the other tasks of this thread.
+/// Runs `work` on a blocking thread, because parsing and comparing a large configuration would stall the runtime's other tasks.
 ///
 /// # Errors
-/// The process is about to end.
+/// The runtime is shutting down, or `work` panicked.
 pub(crate) async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
@@ -132,7 +132,7 @@ impl Settler {
     /// Follows the configuration whenever this node leads, until `stop` is cancelled.
     ///
     /// # Cancel safety
-    /// Safe: the next leader finishes what was begun.
+    /// Cancel safe. The next leader completes unfinished work.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let Some(term) = self.term() else {
@@ -140,7 +140,7 @@ impl Settler {
                     () = stop.cancelled() => {}
                     () = self.node_state.changed() => {}
                     Some(wanted) = self.wanted.recv() => {
-                        // The requester may have given up.
+                        // The requester may have timed out.
                         let _ = wanted.reply.send(Err(not_done("this node is no longer the leader")));
                     }
                 }
@@ -166,9 +166,9 @@ impl Settler {
     async fn lead(&mut self, term: &Term) {
         let mut follower = term.link.follow_node(self.layout.config());
         let mut state = self.node_state.clone();
-        // What was changed by hand under another leader since stays.
+        // Retain the manual changes that were made under another leader in the meantime.
         self.again = false;
-        // The follower reports the present revision at once.
+        // The follower reports the current revision immediately.
         let mut due = None;
         let mut connected = true;
         loop {
@@ -222,7 +222,7 @@ impl Settler {
         let store = Store::new(term.link.clone(), self.layout.clone(), Arc::clone(&self.clock));
         let found = store.owned_config().await;
         let OwnedConfig { config, owner } = found.map_err(|error| not_done(&error.to_string()))?;
-        // Whoever deletes the configuration by hand removes nothing with it.
+        // Manually deleting the configuration from ZooKeeper must not remove the objects that it defined.
         if config.revision == 0 {
             self.targets.send_modify(|targets| *targets = Some(targets.take().unwrap_or_default()));
             return Ok(Vec::new());
@@ -230,7 +230,7 @@ impl Settler {
         let number = config.revision;
         let (text, now_ms) = (config.text, self.clock.wall().0);
         let parsed = aside(move || cluster_config::parse(&text, now_ms)).await?.map_err(|errors| {
-            // Not the mistakes themselves, which may repeat arguments of commands.
+            // Report only line numbers, because the errors may quote the arguments of commands.
             let lines: BTreeSet<_> = errors.0.iter().map(|problem| problem.line).collect();
             let lines = lines.iter().take(LINES_MAX).map(usize::to_string).collect::<Vec<_>>().join(", ");
             let what = format!(

@@ -1,5 +1,5 @@
-//! The warm standby of a node that is about to lead. The present leader asks it to read the task log before the handover, so
-//! that only new entries are left to read while no node dispatches.
+//! The warm standby of a node that is about to lead. The current leader has it preload the task log before the handover, so that
+//! only new entries remain to be read while no node dispatches.
 
 use std::time::Duration;
 
@@ -16,11 +16,10 @@ pub(crate) const READ_WITHIN: Duration = Duration::from_secs(20);
 /// Interval at which new entries of the task log are read, while this node prepares for the leadership.
 const FOLLOW_EVERY: Duration = Duration::from_millis(5);
 
-/// Time for which a node keeps following the task log, after it was asked to prepare for the leadership.
+/// The time for which a node keeps following the task log after a request to prepare for the leadership.
 const KEPT: Duration = Duration::from_secs(10);
 
-/// Time that a new leader waits for the copy of the task log that this node has read ahead. After it, the leader reads the whole
-/// log itself.
+/// The time that a new leader waits for its preloaded task log before it reads the whole log instead.
 const TAKE_WITHIN: Duration = Duration::from_millis(100);
 
 /// Timeout of closing the ZooKeeper session over which the task log was read.
@@ -47,17 +46,16 @@ pub(crate) struct Reader {
     clock: SharedClock,
 }
 
-/// Creates a [`Reader`] of the task log, and the handle that sends requests to it.
 pub(crate) fn new(dispatchers: Dispatchers, clock: SharedClock) -> (StandbyHandle, Reader) {
     let (wants, wanted) = mpsc::channel(WANTED_MAX);
     (StandbyHandle(wants), Reader { wanted, dispatchers, clock })
 }
 
 impl StandbyHandle {
-    /// Asks the [`Reader`] to read the task log now and to follow it for some seconds, because this node is about to lead.
+    /// Requests that the [`Reader`] load the task log and follow it for a few seconds, because this node is about to lead.
     ///
     /// # Errors
-    /// The log could not be read; the text says why.
+    /// The log could not be read. The message gives the reason.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the request.
@@ -72,7 +70,7 @@ impl StandbyHandle {
         )
     }
 
-    /// Returns the task log as read ahead, for a term of leadership that begins now. `None` if it was not read ahead.
+    /// Returns the preloaded task log for a term of leadership that begins now. `None` if it was not preloaded.
     ///
     /// # Cancel safety
     /// Dropping the future discards the result.
@@ -106,7 +104,7 @@ impl Reader {
             };
             match want {
                 Wanted::Take(reply) => {
-                    // The requester may have given up; then the session is closed here.
+                    // If the requester has timed out, close the session here.
                     if let Err(Some(unwanted)) = reply.send(known.take().map(|(standby, _)| standby)) {
                         unwanted.close(CLOSE_WITHIN).await;
                     }
@@ -120,7 +118,7 @@ impl Reader {
                         }
                     };
                     let answer = read.map(|standby| known = Some((standby, clock.now())));
-                    // The requester may have given up; the result is kept for the term.
+                    // The requester may have timed out. The result is retained for the term regardless.
                     let _ = reply.send(answer);
                 }
             }

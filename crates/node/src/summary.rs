@@ -1,4 +1,4 @@
-//! The first sentence of `taskd cluster status`, followed while the node runs.
+//! A stream of the summary line of `taskd cluster status`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::status::Reporter;
 /// Interval between two reports of a healthy cluster.
 const HEALTHY_EVERY: Duration = Duration::from_secs(60);
 
-/// Interval between two reports of a cluster that is not healthy. The sentence then says for how long.
+/// The interval between reports of an unhealthy cluster, whose summary includes the duration of the problem.
 const TROUBLED_EVERY: Duration = Duration::from_secs(10);
 
 /// Pause after each report, however often the node's state changes.
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 pub struct Summaries {
     reporter: Reporter,
     node_state: StateWatch,
-    /// The last sentence, and whether it says that the cluster is healthy.
+    /// The last summary, and the health that it reported.
     last: Option<(String, Health)>,
 }
 
@@ -41,7 +41,7 @@ impl Summaries {
             if let Some((_, health)) = &self.last {
                 let every = if *health == Health::Healthy { HEALTHY_EVERY } else { TROUBLED_EVERY };
                 tokio::time::sleep(PAUSE).await;
-                // Whether it has changed or the time is over: the sentence may be another one.
+                // Both a state change and a timeout can lead to a different summary.
                 let _ = tokio::time::timeout(every - PAUSE, self.node_state.changed()).await;
             }
             let status = self.reporter.periodic_report().await;

@@ -1,7 +1,7 @@
-//! The program's log on stderr, as text or JSON. A program that embeds a node installs a subscriber of its own.
+//! The daemon's log on stderr, as text or JSON. An application that embeds a node installs its own subscriber.
 //!
-//! Logging must never block the daemon. If nobody read the pipe, every thread that logs would block, the watchdog included,
-//! while the ZooKeeper client keeps the session alive. So a separate thread writes, behind a bounded queue that drops lines
+//! Logging must never block the daemon. If the pipe were not read, every thread that logs would block, including the watchdog,
+//! while the ZooKeeper client keeps the session alive. A separate thread therefore writes from a bounded queue, which drops lines
 //! when it is full and reports their number.
 
 use std::io::{self, IsTerminal, Write};
@@ -19,7 +19,7 @@ use crate::config::{Log, LogFormat};
 /// Number of lines that may be queued.
 const LINES_MAX: usize = 4096;
 
-/// Timeout of writing the queued lines at the end of a process.
+/// The timeout for flushing the queued lines before the process exits.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
 /// A queue of log lines. Cheap to clone.
@@ -34,13 +34,13 @@ pub struct Queue {
 #[derive(Debug)]
 enum Entry {
     Text(Vec<u8>),
-    /// A request for an answer as soon as all lines queued before it are written.
+    /// A request for an acknowledgment once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
 impl Queue {
-    /// Starts the thread that writes queued lines to `sink`. The thread ends when the last clone of the queue is dropped, or with
-    /// the process.
+    /// Starts the thread that writes queued lines to `sink`. The thread exits when the last clone of the queue is dropped, or
+    /// with the process.
     fn start(sink: impl Write + Send + 'static) -> io::Result<Self> {
         let (entries, queued) = mpsc::sync_channel(LINES_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
@@ -59,14 +59,13 @@ impl Queue {
     /// Waits up to 200 ms for the queued lines to be written.
     pub fn flush(&self) {
         let (written, answer) = mpsc::sync_channel(1);
-        // If the queue is full, its reader does not read, and waiting is useless.
+        // A full queue means that the output is not being read, so waiting would be useless.
         if self.entries.try_send(Entry::Flush(written)).is_ok() {
-            // The process must not wait any longer.
+            // Ignore a timeout, because the process must not wait any longer.
             let _ = answer.recv_timeout(LAST_WORDS);
         }
     }
 
-    /// Returns the counter of the lines that were dropped.
     pub(crate) fn dropped(&self) -> Counter {
         self.dropped_total.clone()
     }
@@ -104,7 +103,7 @@ impl<'a> MakeWriter<'a> for Queue {
 
 fn write_out(queued: &Receiver<Entry>, dropped: &AtomicU64, mut sink: impl Write) {
     for entry in queued {
-        // The log's reader may have gone; the daemon goes on.
+        // Ignore write errors, so that the daemon continues if the log's reader has exited.
         let _ = match entry {
             Entry::Text(text) => sink.write_all(&text),
             Entry::Flush(written) => {
@@ -140,7 +139,7 @@ pub fn install(log: &Log) -> Result<Queue, String> {
     installed.map_err(|error| cannot(&error))?;
     let (before, last) = (std::panic::take_hook(), queue.clone());
     std::panic::set_hook(Box::new(move |info| {
-        // In a release build the process ends here, so the queued lines are written first.
+        // A release build aborts here, so flush the queued lines first.
         last.flush();
         before(info);
     }));
@@ -153,10 +152,10 @@ mod tests {
 
     use super::*;
 
-    /// Whether it is open, and what was written.
+    /// Whether the pipe is open, and the bytes written to it.
     type Pipe = (Mutex<(bool, Vec<u8>)>, Condvar);
 
-    /// Blocks until it is opened, as a pipe that nobody reads.
+    /// A sink that blocks until it is opened, like a pipe without an active reader.
     #[derive(Clone, Default)]
     struct Blocked(Arc<Pipe>);
 
@@ -185,7 +184,7 @@ mod tests {
         state.lock().unwrap().0 = true;
         opened.notify_all();
         let written = || String::from_utf8(state.lock().unwrap().1.clone()).unwrap();
-        // The first look may come before the thread has gone on.
+        // Poll, because the writer thread may not have resumed yet.
         while !written().contains("were dropped") {
             queue.flush();
         }

@@ -51,7 +51,7 @@ pub(crate) struct Resources {
     pub(crate) counters: Counters,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
-    /// Encrypted ways to ZooKeeper. `None` if the connections are not encrypted.
+    /// The TLS tunnel to ZooKeeper. `None` if those connections are not encrypted.
     pub(crate) tunnel: Option<Tunnel>,
     pub(crate) config: Config,
     pub(crate) incarnation: Incarnation,
@@ -65,9 +65,9 @@ pub(crate) struct Resources {
     /// `None` if the node has no archive.
     pub(crate) archive: Option<archiving::Settings>,
     pub(crate) clock: SharedClock,
-    /// Without the encryption of nodes, which ZooKeeper does not speak.
+    /// The network without node-to-node TLS, which ZooKeeper does not support.
     pub(crate) network: SharedNetwork,
-    /// The same for promises.
+    /// The network for promises, also without node-to-node TLS.
     pub(crate) promise_network: SharedNetwork,
     pub(crate) net_identity: NetIdentity,
     pub(crate) listeners: Listeners,
@@ -214,7 +214,6 @@ impl Resources {
         self.tunnel.as_ref().map_or_else(|| self.config.coordination.servers(), Tunnel::hosts)
     }
 
-    /// Builds the servers for each kind of connection.
     fn servers(
         &self,
         node_state: &StateWatch,

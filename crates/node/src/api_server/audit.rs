@@ -16,17 +16,17 @@ use super::ApiServer;
 /// First release that keeps an audit log.
 const SINCE: &str = "0.2.0";
 
-/// Timeout of asking one member. Longer than a search takes.
+/// The timeout for querying one member. It exceeds the duration of a search.
 const MEMBER_WITHIN: Duration = Duration::from_millis(2_500);
 
-/// Timeout of asking all members. Clients ask another node after 5 s.
+/// The timeout for querying all members. Clients switch to another node after 5 s.
 const MEMBERS_WITHIN: Duration = Duration::from_millis(3_500);
 
-/// Number of members that are asked at the same time.
+/// The number of members that are queried concurrently.
 const MEMBERS_AT_ONCE: usize = 64;
 
 impl ApiServer {
-    /// Returns the entries that match `filter`. Asks the other members too, unless the request came from a member.
+    /// Returns the entries that match `filter`. Also queries the other members, unless the request came from a member.
     pub(super) async fn audit_page(&self, via: Via, filter: AuditFilter) -> AuditPage {
         let own = self.options.audit.search(filter.clone());
         let mut pages = Pages::new(&filter);
@@ -61,8 +61,7 @@ impl ApiServer {
         page.map_err(|_| "timed out".to_owned())?.map(Some).map_err(|error| error.message)
     }
 
-    /// Names the nodes that have left the cluster and may have entries in the time that the filter asks for. Only the leader knows
-    /// them.
+    /// Reports as missing the absent nodes that may have entries in the filter's time range. Only the leader tracks absent nodes.
     fn miss_absent(&self, filter: &AuditFilter, pages: &mut Pages) {
         let Some(view) = self.node_state.view() else { return };
         let why = match self.active_archive() {

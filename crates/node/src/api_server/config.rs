@@ -1,8 +1,9 @@
-//! The cluster's configuration. Any node with a session reads it, and applies one that is about virtual IPs alone. Jobs,
-//! schedules, quotas and notification targets belong to the leader: it checks them, commits the revision, and brings what exists in line with it.
+//! Reads and applies the cluster configuration. Any node with a session can read it, and can apply one that contains only virtual
+//! IPs. Jobs, schedules, quotas and notification targets need the leader, which validates them, commits the revision, and
+//! reconciles the cluster's state with it.
 //!
-//! Without a leader the revision is committed all the same, because the virtual IPs of a broken cluster must be changeable. The next
-//! leader does the rest.
+//! Without a leader, the revision is still committed, because the virtual IPs of a broken cluster must remain changeable. The
+//! next leader reconciles the rest.
 
 use std::time::{Duration, Instant};
 
@@ -25,10 +26,10 @@ const PENDING: &str = "jobs, schedules, quotas and notification targets will be 
      elected. Until then, the previous ones remain in effect. Run taskd cluster status to see why there is no leader, and taskd \
      config diff FILE to see the pending changes";
 
-/// Upper bound on the changes that an answer lists. More than 100 bytes can come with each, beside texts of the file.
+/// The maximum number of changes in a response. Each can take more than 100 bytes, in addition to text quoted from the file.
 const CHANGES_MAX: usize = 10_000;
 
-/// Upper bound on the notes, the reasons for a refusal, and what is left to do that an answer lists, each.
+/// The maximum length of each list of warnings, errors and pending changes in a response.
 const NOTES_MAX: usize = 100;
 
 impl ApiServer {
@@ -51,7 +52,7 @@ impl ApiServer {
         self.store()?.config_history().await.map_err(|error| read_failed(&error))
     }
 
-    /// Applies a configuration, or tells what that would change.
+    /// Applies a configuration or, in a dry run, reports what it would change.
     pub(super) async fn change_config(
         &self,
         context: Context,
@@ -79,13 +80,14 @@ impl ApiServer {
         if via == Via::Peer {
             return self.change_as_leader(context, via, change).await;
         }
-        // The other half is for what has to be done if the leader is lost, or if there is none.
+        // Reserve half of the time for the fallback, in case the leader is lost or there is none.
         let half = context.deadline.saturating_duration_since(Instant::now()) / 2;
         let mut first = context;
         first.deadline = Instant::now() + half;
         match self.change_as_leader(first, via, change.clone()).await {
             Err(error) if error.kind == ApiErrorKind::NoLeader => {
-                // Older releases could not read the revision. A node that has not joined yet does not know whether there are any.
+                // Older releases could not read the revision. A node that has not joined yet cannot determine whether any member
+                // runs one.
                 if !change.dry_run && !new.workload.is_empty() {
                     let joined = self.node_state.view().filter(|view| view.cluster.is_some());
                     joined.ok_or(error)?.levels().require(level, feature)?;
@@ -111,7 +113,7 @@ impl ApiServer {
         })
     }
 
-    /// Finds out whether a leader that was lost had committed the revision, and has the next one finish then.
+    /// Determines whether a lost leader committed the revision, and if so, has the next leader finish applying it.
     async fn after_a_lost_leader(
         &self,
         context: Context,
@@ -141,8 +143,8 @@ impl ApiServer {
         })
     }
 
-    /// Applies a configuration on this node. `leader` is its dispatcher, if it leads and the configuration has schedules or quotas,
-    /// or had any.
+    /// Applies a configuration on this node. `leader` is the local dispatcher, if this node leads and the old or new
+    /// configuration has jobs, schedules, quotas or notification targets.
     async fn change_here(
         &self,
         change: &ConfigChange,
@@ -191,7 +193,7 @@ impl ApiServer {
         let again = !drift.is_empty();
         let changes = differences(&old, &new, drift);
         if applied.now.revision != applied.before.revision {
-            // Not the changes themselves, which have arguments of commands.
+            // Log only the number of changes, because they contain the arguments of commands.
             let (revision, changes) = (applied.now.revision, changes.len());
             tracing::info!(revision, changes, owner, "cluster configuration applied");
         }
@@ -215,7 +217,7 @@ impl ApiServer {
         parsed.map_err(|errors| invalid(&errors.to_string()))
     }
 
-    /// Returns the present configuration. One that cannot be read counts as empty if any revision may be replaced.
+    /// Returns the current configuration. An unreadable one counts as empty if `expected` is `None`.
     async fn before(&self, expected: Option<u64>) -> Result<ConfigText, ApiError> {
         match self.store()?.config().await {
             Err(ReadError::Garbage(_)) if expected.is_none() => {
@@ -248,7 +250,7 @@ impl ApiServer {
             let old = aside(move || vip::config::parse(&before)).await?.unwrap_or_default();
             let longest =
                 old.services.values().map(|service| service.takeover_grace).max().unwrap_or_default();
-            // A node that is cut off keeps an address until its lease, the grace and the kernel's extra second are over.
+            // A partitioned node retains an address until its lease, the grace period and the kernel's extra second have elapsed.
             let wait = timing.timeout + longest + Duration::from_secs(2);
             let passed =
                 ended_ms.map_or(Duration::ZERO, |ended| Duration::from_millis(wall_ms.saturating_sub(ended)));
@@ -303,7 +305,7 @@ fn differences(old: &ClusterConfig, new: &ClusterConfig, drift: Vec<String>) -> 
     shortened(services.chain(drift).collect(), CHANGES_MAX)
 }
 
-/// Replaces the lines beyond `max` by their number, so that the answer fits into a message.
+/// Replaces the lines beyond `max` with their count, so that the response fits into a frame.
 fn shortened(mut lines: Vec<String>, max: usize) -> Vec<String> {
     if let Some(more) = lines.len().checked_sub(max).filter(|more| *more > 0) {
         lines.truncate(max);
@@ -321,8 +323,8 @@ fn apply_failed(error: &ApplyError) -> ApiError {
     }
 }
 
-/// Converts a failure to read the current configuration into an API error. If the stored text is damaged, the message says how to
-/// replace it.
+/// Converts a failure to read the current configuration into an API error. If the stored text is corrupt, the message explains
+/// how to replace it.
 fn config_failed(error: &ReadError) -> ApiError {
     let mut failed = read_failed(error);
     if matches!(error, ReadError::Garbage(_)) {

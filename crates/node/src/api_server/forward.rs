@@ -1,4 +1,4 @@
-//! Calls that only the leader can answer: finds the leader or waits for one, and forwards the call.
+//! Forwards the calls that only the leader can serve, and waits for a leader if there is none.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -12,18 +12,19 @@ use tarpc::context::Context;
 
 use super::ApiServer;
 
-/// Part of a caller's deadline that is reserved for sending the answer back.
+/// The part of a caller's deadline that is reserved for returning the response.
 pub(super) const RETURN_TRIP: Duration = Duration::from_millis(100);
 
 /// Upper bound on the time that a call waits for the cluster to have a leader, even if the caller's deadline is later. Long
 /// enough for a failover.
 const LEADERLESS_WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// Upper bound on the time that a query waits for the cluster to have a leader. Short, because a person who is waiting for the
-/// answer needs an explanation soon. Syncs use it too, so that a worker can try another node before its lease expires.
+/// The maximum time that a query waits for the cluster to have a leader. It is short, because an interactive user needs an
+/// explanation soon. Syncs use it too, so that a worker can try another node before its lease expires.
 const LEADERLESS_READ_MAX: Duration = Duration::from_secs(2);
 
-/// Delays before a call is sent again to a node that responded that it is not the leader. A change of leader ends the delay.
+/// The delays before a call is resent to a node that responded that it is not the leader. A change of leader cuts the delay
+/// short.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
 /// Time that is reserved for the last attempt of a call.
 const LAST_ATTEMPT: Duration = Duration::from_millis(50);
@@ -31,12 +32,12 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(50);
 /// Time for which responses of a former leader may still be in transit after another node has taken over.
 const LAST_RESPONSES: Duration = Duration::from_millis(500);
 
-/// Purpose of a forwarded call. Decides how long the call waits for a leader, and the error message if no leader answers.
+/// The purpose of a forwarded call, which determines how long it waits for a leader, and its error message if none responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallKind {
     /// Reads state.
     Read,
-    /// Waits for changes, possibly for long.
+    /// Waits for changes in a long poll.
     Watch,
     /// Waits for the results of tasks.
     Wait,
@@ -78,7 +79,7 @@ impl CallKind {
         }
     }
 
-    /// Returns the advice at the end of an error message, for a call whose answer was lost after the leader may have executed it.
+    /// Returns the hint for a call whose response was lost after the leader may have executed it.
     const fn after_a_loss(self) -> &'static str {
         match self {
             Self::Read | Self::Watch | Self::Wait => "try again",
@@ -102,7 +103,7 @@ impl CallKind {
             Self::Lead => {
                 "the request may have been executed. Check with taskd cluster status before retrying"
             }
-            // Where the result shows depends on the order, which only the caller knows.
+            // The way to check the result depends on the command, so the caller adds that hint.
             Self::Vip => "the request may have been executed",
             Self::Notify => "the test message may have been sent",
             Self::Archive => "the request may have been executed; repeating it is safe",
@@ -110,14 +111,14 @@ impl CallKind {
     }
 }
 
-/// The leader's dispatcher: in this process, or on the node at an address, which an RPC client reaches.
+/// The leader's dispatcher: either in this process, or reached through an RPC client at an address.
 pub(super) enum Leader {
     Here(dispatcher::Handle),
     There(ApiClient, Context, String),
 }
 
 impl ApiServer {
-    /// Returns the leader. If the cluster has none at present, waits for a new leader, but not beyond the caller's deadline.
+    /// Returns the leader. If the cluster has none, waits for one, but not beyond the caller's deadline.
     pub(super) async fn leader(
         &self,
         context: &Context,
@@ -159,11 +160,11 @@ impl ApiServer {
             }
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                // Computed only here, because it looks at every member and many calls may be waiting.
+                // Computed only here, because it examines every member and many calls may be waiting.
                 let trouble = trouble.unwrap_or_else(|| self.options.status.why_no_leader());
                 return Err(nothing_done(kind, &trouble));
             }
-            // A leader that does not answer may be replaced before this node's view changes, so the wait is short.
+            // An unresponsive leader may be replaced before this node's view changes, so the wait is short.
             drop(tokio::time::timeout(left.min(Duration::from_millis(200)), node_state.changed()).await);
         }
     }
@@ -275,7 +276,7 @@ fn leads(quorum: &quorum::Handle) -> bool {
     !matches!(quorum.view().borrow().role, quorum::Role::Follower)
 }
 
-/// Converts the leader's answer to a forwarded call into this node's answer. A failed connection becomes an [`ApiError`].
+/// Returns the leader's response to a forwarded call. A transport error becomes an [`ApiError`].
 pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: CallKind) -> Result<T, ApiError> {
     let lost = match answer {
         Ok(answer) => return answer,
@@ -285,15 +286,15 @@ pub(super) fn relay<T>(answer: Result<Result<T, ApiError>, RpcError>, kind: Call
     Err(ApiError::new(ApiErrorKind::Unknown, format!("{lost}; {}", kind.after_a_loss())))
 }
 
-/// Calls a method of the leader, in this process or on another node. Calls again if the asked node answers that it does not lead,
-/// which is safe because such a node has changed nothing.
+/// Calls a method of the leader, in this process or on another node. Retries if the called node responds that it is not the
+/// leader, which is safe because such a node has changed nothing.
 ///
-/// | form | on the leader |
+/// | Form | Action on the leader |
 /// |---|---|
-/// | `METHOD(…)` | calls the dispatcher |
-/// | `history.METHOD(…)` | falls back to the archive |
-/// | `METHOD(id, …), "retried"` | reports that an archived task can no longer be retried |
-/// | `METHOD(…), CLOSURE` | passes the dispatcher's handle to the closure |
+/// | `METHOD(…)` | Calls the dispatcher |
+/// | `history.METHOD(…)` | Falls back to the archive |
+/// | `METHOD(id, …), "retried"` | Reports that an archived task can no longer be retried |
+/// | `METHOD(…), CLOSURE` | Passes the dispatcher's handle to the closure |
 macro_rules! at_leader {
     ($self:ident, $context:ident, $via:ident, $kind:ident, history.$method:ident($($arg:expr),*)) => {
         at_leader!(

@@ -1,4 +1,4 @@
-//! Orders that change the leadership, and the list of nodes that the cluster remembers.
+//! Commands that transfer the leadership or change the cluster's list of known nodes.
 
 use std::time::Instant;
 
@@ -59,13 +59,13 @@ impl ApiServer {
         Ok(released)
     }
 
-    /// Ends this node's leadership in favour of `to`, or of the next candidate if `to` is `None`. Returns the next leader.
+    /// Hands this node's leadership over to `to`, or to the next candidate if `to` is `None`. Returns the next leader.
     pub(super) async fn hand_over(&self, to: Option<NodeId>, by: Instant) -> Result<NodeId, ApiError> {
         let Some(quorum) = self.node_state.quorum() else {
             return Err(ApiError::new(ApiErrorKind::NoLeader, "this node has left the cluster"));
         };
         if let Some(to) = &to {
-            // The leader's view lists the members as they are now.
+            // The leader's view has the current list of members.
             let members: Vec<_> =
                 quorum.view().borrow().members.iter().map(|member| member.node.clone()).collect();
             if !members.contains(to) {
@@ -80,8 +80,7 @@ impl ApiServer {
         quorum.handover(to).await.map_err(|error| handover_failed(&error))
     }
 
-    /// Asks the next leader to read the task log before this node gives up the leadership. Takes at most half of the time left
-    /// until `by`.
+    /// Has the next leader preload the task log before this node resigns. Uses at most half of the time left until `by`.
     async fn prepare(&self, quorum: &quorum::Handle, to: Option<&NodeId>, by: Instant) {
         if !self.options.warm_standby {
             return;

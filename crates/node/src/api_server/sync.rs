@@ -23,8 +23,8 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 impl ApiServer {
-    /// Responds to a sync with the leader's response. If there is none in time and the worker has attempts, responds with a lease
-    /// that all nodes have promised, and with nothing else.
+    /// Returns the leader's response to a sync. If none arrives in time and the worker has attempts, returns only a lease that
+    /// all nodes have promised.
     pub(super) async fn sync(
         &self,
         context: Context,

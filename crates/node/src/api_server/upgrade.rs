@@ -1,4 +1,4 @@
-//! Finishing an upgrade: raises the cluster's level. Any node with a session can do it.
+//! Finishes an upgrade by raising the cluster's feature level. Any node with a session can do this.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ApiServer;
 
-/// Upper bound on waiting for the leader to learn that an upgrade is finished. Without the wait, the leader could refuse a new
-/// feature that the caller uses right afterwards.
+/// The maximum time to wait for the leader to observe the new level. Without the wait, the leader could reject a new feature that
+/// the caller uses immediately afterward.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
-/// Pause between two queries whether the leader knows that the upgrade is finished.
+/// The interval at which the leader's level is polled.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 impl ApiServer {
@@ -28,7 +28,7 @@ impl ApiServer {
         let mut finished =
             quorum.finish_upgrade(order.without).await.map_err(|error| upgrade_failed(&error))?;
         let until = Instant::now() + HEARD_WITHIN;
-        // Without a leader nobody lags behind, and the list of known nodes is not available.
+        // Timeouts are harmless: without a leader, there is no stale level to wait for, and no list of known nodes.
         let _ = timeout_at(until, self.heard_by_leader(finished.level)).await;
         if finished.was < finished.level
             && let Ok(Some(away)) = timeout_at(until, self.away(context)).await
@@ -38,7 +38,7 @@ impl ApiServer {
         Ok(finished)
     }
 
-    /// Waits until the leader knows that the cluster may use the features of `level`.
+    /// Waits until the leader has observed that the cluster is at `level`.
     async fn heard_by_leader(&self, level: u32) {
         loop {
             let here = self.node_state.dispatcher().is_some();

@@ -1,4 +1,4 @@
-//! Virtual IPs: calls that any node with a session answers itself.
+//! The calls for virtual IPs, which any node with a session serves locally.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +24,7 @@ impl ApiServer {
         Some((view, leader))
     }
 
-    /// Returns the error for a request about virtual IPs that this node cannot answer, and could not pass on to the leader.
+    /// Returns the error for a virtual IP request that this node can neither serve nor forward to the leader.
     fn takes_no_part(&self) -> ApiError {
         let node = &self.options.node;
         let message = if self.options.holds_vips {
@@ -67,14 +67,14 @@ impl ApiServer {
             .ok_or_else(|| no_such_service(&service, &view.config))
     }
 
-    /// Returns a client of the leader, for requests that this node cannot answer itself. `None` if this node leads, if the leader
-    /// cannot be reached, or if another node has already passed the request on.
+    /// Returns a client for the leader, for requests that this node cannot serve. `None` if this node leads, the leader is
+    /// unreachable, or the request has already been forwarded.
     async fn instead(&self, via: Via) -> Option<proto::api::ApiClient> {
         let address = self.node_state.leader_address().filter(|address| *address != self.options.address)?;
         if via == Via::Peer { None } else { self.options.peers.api(&address).await.ok() }
     }
 
-    /// Executes an operator's order about virtual IPs, for example to move a service, on this node.
+    /// Executes a virtual IP command, such as moving a service, on this node.
     pub(super) async fn vip_order_here(&self, context: Context, order: VipOrder) -> Result<String, ApiError> {
         let Some(handle) = self.node_state.vips() else {
             return match order {
@@ -110,7 +110,7 @@ impl ApiServer {
         Ok(if was { format!("{node} can hold services again") } else { format!("{node} was not drained") })
     }
 
-    /// Returns access to the documents about virtual IPs in ZooKeeper, such as their configuration.
+    /// Returns the ZooKeeper store for virtual IP data, such as the configuration.
     pub(super) fn store(&self) -> Result<Store, ApiError> {
         let link = self.node_state.view().and_then(|view| view.control.clone()).ok_or_else(|| {
             ApiError::new(
@@ -154,7 +154,7 @@ fn no_such_service(service: &ServiceName, config: &Config) -> ApiError {
 
 fn order_failed(error: &OrderError) -> ApiError {
     let kind = match error {
-        // The order was not executed.
+        // The command was not executed.
         OrderError::NotLeader | OrderError::NotDone(_) => ApiErrorKind::NoLeader,
         OrderError::Refused(_) | OrderError::Ended => ApiErrorKind::Conflict,
         OrderError::Unknown(_) => ApiErrorKind::Unknown,

@@ -1,7 +1,7 @@
-//! Names and groups of this machine's users, which a directory service may keep elsewhere.
+//! Looks up the names and groups of local users, which may come from a remote directory service.
 //!
-//! **Invariant** a directory that hangs occupies [`AT_ONCE`] threads at most, and delays a connection by the time that its caller
-//! allows.
+//! **Invariant** a hung directory service occupies at most [`AT_ONCE`] threads, and delays a connection by at most the caller's
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use lifecycle::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Number of look-ups at the same time.
+/// The maximum number of concurrent lookups.
 const AT_ONCE: usize = 2;
 
-/// Time for which an answer holds. A user who has left a group keeps its rights for so long.
+/// The time for which a result is cached. A user who has left a group retains its rights for this long.
 const FRESH: Duration = Duration::from_secs(10);
 
-/// Upper bound on the users that are remembered.
+/// The maximum number of cached users.
 const USERS_MAX: usize = 1_000;
 
-/// Looks up users. Clones share what they know.
+/// Looks up users. Clones share the cache.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     known: Arc<Mutex<BTreeMap<u32, (Instant, User)>>>,
@@ -34,8 +34,8 @@ impl Directory {
         Self { known: Arc::default(), permits: Arc::new(Semaphore::new(AT_ONCE)), look_up }
     }
 
-    /// Returns a user with its name and groups, or [`User::unnamed`] if the directory does not answer `within` this time. For
-    /// [`FRESH`], nobody waits again for that user.
+    /// Returns a user with its name and groups, or [`User::unnamed`] if the lookup takes longer than `within`. Either result is
+    /// cached for [`FRESH`].
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// Set while the directory of the test hangs.
+    /// Set while the test's directory service hangs.
     static HANGS: AtomicBool = AtomicBool::new(true);
 
     #[tokio::test]

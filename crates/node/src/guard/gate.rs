@@ -19,21 +19,21 @@ use super::directory::Directory;
 use super::metrics::Requests;
 use crate::config::{Access, Config};
 
-/// Upper bound on looking up a user whose rights depend on its name and groups.
+/// The timeout for looking up a user whose rights depend on its name and groups.
 const RIGHTS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Upper bound on looking up a user of an open node, who is only recorded.
+/// The timeout for looking up a user on an open node, which only records the name.
 const NAME_WITHIN: Duration = Duration::from_millis(100);
 
-/// Shortest time between two warnings that any user can cause.
+/// The minimum interval between warnings that any user can trigger.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Kinds of access rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Everybody who reaches the node may do everything.
+    /// Every caller that reaches the node has full access.
     Open,
-    /// Root and the node's own user may do everything, other users of this machine may look.
+    /// Root and the node's own user have full access, and other local users have read-only access.
     Private,
     /// The rules of a file.
     File(PathBuf, Box<Rules>),
@@ -43,7 +43,7 @@ pub(crate) enum Mode {
 #[derive(Clone, Debug)]
 pub(crate) struct Gate {
     mode: watch::Sender<Arc<Mode>>,
-    /// The node's own user. `None` if its number also stands for unknown users.
+    /// The node's own user. `None` if its ID also represents unmapped users.
     own_user: Option<u32>,
     /// Rules of [`Mode::Private`].
     private: Arc<Rules>,
@@ -60,15 +60,15 @@ pub(crate) struct Gate {
 struct Facts {
     listen: SocketAddr,
     own_name: String,
-    /// User as whom commands run that name none; none if the node runs no commands.
+    /// The default user of commands. `None` if the node runs no commands.
     runs_as: Option<String>,
 }
 
 impl Mode {
-    /// Returns the mode that the configuration asks for.
+    /// Returns the configured mode.
     ///
     /// # Errors
-    /// The file of access rules is missing or not valid.
+    /// The access file is missing or invalid.
     pub(crate) fn of(access: &Access) -> Result<Self, AccessError> {
         match &access.file {
             Some(path) => {
@@ -113,7 +113,7 @@ impl Gate {
         Arc::clone(&self.mode.borrow())
     }
 
-    /// Replaces the rules. Connections that are open follow the new ones from their next call on.
+    /// Replaces the rules. They apply to open connections from their next call.
     pub(crate) fn set(&self, mode: Mode) {
         self.mode.send_replace(Arc::new(mode));
     }
@@ -145,7 +145,6 @@ impl Gate {
         }
     }
 
-    /// Returns the caller's grants under the present rules.
     pub(crate) fn grants(&self, caller: &Caller) -> Grants {
         match &*self.mode() {
             Mode::Open | Mode::Private => Grants::default(),
@@ -153,7 +152,7 @@ impl Gate {
         }
     }
 
-    /// Returns the caller behind a connection, with its name and groups. `opener` is the kernel's word about it.
+    /// Returns the caller of a connection, with its name and groups. `opener` is the peer as reported by the kernel.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -168,10 +167,10 @@ impl Gate {
         }
     }
 
-    /// Returns the caller who presents a bearer token. `None` if everybody may do everything, whatever the token.
+    /// Authenticates a bearer token. Returns `None` on an open node, which ignores tokens.
     ///
     /// # Errors
-    /// The node does not know the token, or it has expired.
+    /// The token is unknown or has expired.
     pub(crate) fn bearer(&self, token: &str, now_ms: u64) -> Result<Option<Caller>, BadToken> {
         match &*self.mode() {
             Mode::Open => Ok(None),
@@ -180,15 +179,15 @@ impl Gate {
         }
     }
 
-    /// Waits until the rules do not let everybody in any more.
+    /// Waits until the node is no longer open.
     pub(crate) async fn closed(&self) {
-        // The sender cannot be gone: `self` has it.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.mode.subscribe().wait_for(|mode| **mode != Mode::Open).await;
     }
 
-    /// Returns true if a connection comes from a process that may make the calls that only nodes make. On this machine, these are
-    /// those of root and of the node's own user. Processes on other machines are believed, because they can connect only if
-    /// `node.insecure` declares their network trusted.
+    /// Returns true if the peer may make the calls that are reserved for nodes. A local process must run as root or as the node's
+    /// own user. A remote process that claims to be a node is trusted, because it can connect only if `node.insecure` declares
+    /// the network trusted.
     pub(crate) fn is_node(&self, opener: Opener, peer: &Peer) -> bool {
         match opener {
             Opener::User(user) => user == 0 || Some(user) == self.own_user,
@@ -207,7 +206,7 @@ impl Gate {
         self.facts.runs_as.as_deref()
     }
 
-    /// Names the users that may do everything without a file of access rules.
+    /// Names the users that have full access without an access file.
     pub(crate) fn operators(&self) -> String {
         match self.own_user {
             None | Some(0) => "root".to_owned(),
@@ -215,7 +214,7 @@ impl Gate {
         }
     }
 
-    /// Describes who may use this node.
+    /// Describes the access to this node.
     pub(crate) fn status(&self) -> AccessStatus {
         let certified = self.is_certified();
         let Facts { listen, runs_as, .. } = &self.facts;
@@ -259,7 +258,7 @@ impl Gate {
     }
 }
 
-/// Returns the kernel's word on who opened a connection.
+/// Queries the kernel for the process that opened a connection.
 pub(crate) fn opener(origin: Origin) -> std::io::Result<Opener> {
     match origin {
         Origin::Unix { user, .. } => Ok(Opener::User(user)),

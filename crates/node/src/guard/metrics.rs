@@ -1,10 +1,10 @@
-//! Calls of the API, by method and result.
+//! Counters of API calls, by method and result.
 
 use instruments::{ByName, ByValue, Registry, Value};
 use proto::api::{ApiError, ApiErrorKind, ApiRequest};
 use tarpc::RequestName;
 
-/// Upper bound on the methods that are counted apart. The API has fewer than fifty.
+/// The maximum number of methods that are counted separately. It must cover all methods of the API.
 const METHODS_MAX: usize = 64;
 
 /// Results of calls.
@@ -12,10 +12,10 @@ const METHODS_MAX: usize = 64;
 #[strum(serialize_all = "snake_case")]
 enum CallResult {
     Done,
-    /// The caller may not make the call.
+    /// The call was denied.
     Refused,
     Failed,
-    /// It is not known whether the call was carried out.
+    /// The call may or may not have been executed.
     Unknown,
 }
 
@@ -34,7 +34,7 @@ impl From<Option<&ApiError>> for CallResult {
     }
 }
 
-/// Counters of the calls that clients make, over RPC and HTTP. Cheap to clone: clones count together.
+/// Counters of client calls over RPC and HTTP. Clones share the counters.
 #[derive(Clone, Debug)]
 pub(crate) struct Requests(ByName<ByValue<CallResult>>);
 
@@ -44,7 +44,7 @@ impl Default for Requests {
     }
 }
 
-/// A call that is being answered.
+/// A call in progress.
 #[derive(Debug)]
 pub(crate) struct Call(ByValue<CallResult>);
 
@@ -53,20 +53,20 @@ impl Requests {
         registry.register("api_requests", "Number of client requests handled by this node", self.0.clone());
     }
 
-    /// Begins to count a call, which counts once its answer is known.
+    /// Starts tracking a call, which is counted once its result is known.
     pub(crate) fn begin(&self, request: &ApiRequest) -> Call {
         let name = request.name();
         self.begin_named(name.strip_prefix("Api.").unwrap_or(name))
     }
 
-    /// Begins to count a call of the RPC `method`.
+    /// Starts tracking a call of the RPC `method`.
     pub(crate) fn begin_named(&self, method: &str) -> Call {
         Call(self.0.of(method).clone())
     }
 }
 
 impl Call {
-    /// Counts the call. `failure` is the error that it was answered with, if any.
+    /// Counts the call. `failure` is the error in its response, if any.
     pub(crate) fn end(&self, failure: Option<&ApiError>) {
         self.0.of(failure.into()).inc();
     }

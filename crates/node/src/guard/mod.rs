@@ -1,4 +1,4 @@
-//! The guard in front of the node's services: finds out who calls, and lets each caller do what its role permits.
+//! Access control in front of the node's services: identifies each caller and enforces its role.
 //!
 //! ```text
 //! connection ──► Gate::caller ──► Guard (one per connection) ──► ApiServer ──► redact ──► caller
@@ -6,23 +6,23 @@
 //!                                   └──► audit log
 //! ```
 //!
-//! **Invariant** every call of a client passes [`Guard`], and an RPC that declares no permission does not compile. Calls that
-//! another node forwards were checked there: only nodes may send them.
+//! **Invariant** every client call passes through [`Guard`], and an RPC that declares no permission does not compile. A forwarded
+//! call was checked by the forwarding node, so only nodes may send one.
 //!
-//! **Invariant** a request that can start a stored task carries the caller's [permit](proto::permit) to the leader, unless the caller
-//! is an operator.
+//! **Invariant** a request that can start a stored task carries the caller's [permit](proto::permit) to the leader, unless the
+//! caller is an operator.
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `directory` | names and groups of users |
+//! | `directory` | The names and groups of users |
 //! | `gate` | [`Gate`]: the rules in effect, and the user behind a connection |
-//! | `rights` | the roles and grants that each permission requires |
-//! | `grants` | what `work`, `submit` and `run` grants permit |
-//! | `proxy` | tokens for the clients of a local proxy |
-//! | `denial` | messages for callers whose role is too low |
-//! | `server` | [`Guard`]: checks, calls, records |
-//! | `redact` | what others than its owner see of a task |
-//! | `metrics` | counters of the calls, by method and result |
+//! | `rights` | The roles and grants that each permission requires |
+//! | `grants` | The checks for `work`, `submit` and `run` grants |
+//! | `proxy` | Requires tokens from the clients of a local proxy |
+//! | `denial` | Messages for callers whose role is insufficient |
+//! | `server` | [`Guard`]: authorizes, executes and records calls |
+//! | `redact` | Hides a task's content from callers other than its owner |
+//! | `metrics` | Counters of the calls, by method and result |
 
 mod denial;
 mod directory;

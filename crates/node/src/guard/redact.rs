@@ -1,5 +1,5 @@
-//! Removes from answers what only a task's owner and operators may see: arguments, variables, input, output, and texts that the
-//! task itself has written.
+//! Removes from responses the content that only a task's owner and operators may see: arguments, variables, input, output, and
+//! messages that the task has written.
 
 use access::Role;
 use proto::api::{ApiError, ApiErrorKind, ApiResponse, Why};
@@ -11,7 +11,7 @@ use proto::task::{Attempt, AttemptEnd, ExecPayload, TaskSpec, TaskState, TaskVie
 use super::grants::job_of;
 use super::rights::Rights;
 
-/// Text instead of an error message that may quote the task's content.
+/// The replacement for an error message that may quote the task's content.
 const HIDDEN: &str = "(details visible only to the owner and operators)";
 
 /// The errors for callers that see only their own tasks and schedules.
@@ -165,7 +165,8 @@ fn is_configured(spec: &TaskSpec) -> bool {
     spec.rules().step.as_ref().is_some_and(|step| step.job.is_some())
 }
 
-/// Removes what a step has from the cluster configuration. Only operators can read that, even if the caller owns the run.
+/// Removes the fields of a step that come from the cluster configuration. Only operators can read them, even if the caller owns
+/// the run.
 fn configured(step: &mut TaskSpec, caller: Viewer<'_>) {
     step.payload.clear();
     spec(step);
@@ -275,7 +276,7 @@ fn schedule(schedule: &mut ScheduleView, caller: Viewer<'_>) {
     }
 }
 
-/// Leaves of a task's description its name, its program, and where and when it runs.
+/// Reduces a task's specification to its name, its executable, and where and when it runs.
 fn spec(spec: &mut TaskSpec) {
     let program =
         (spec.kind == "exec").then(|| serde_json::from_slice::<ExecPayload>(&spec.payload).ok()).flatten();

@@ -1,4 +1,4 @@
-//! The API as one connection sees it: checks each call, and removes from the answers what the caller may not see.
+//! The API for one connection: authorizes each call, and redacts its response.
 
 mod admit;
 mod answer;
@@ -33,31 +33,31 @@ pub(crate) struct Guard<S> {
     connection: Arc<Connection>,
 }
 
-/// The other end of a connection.
+/// The peer of a connection.
 #[derive(Clone, Debug)]
 struct Connection {
     caller: Caller,
-    /// The caller as rules and records name it.
+    /// The caller's name in the access rules and the audit log.
     named: audit::Caller,
-    /// True if the connection comes from a node, or from a user who could be one.
+    /// Whether the connection comes from a node, or from a user that could run one.
     proven_node: bool,
     hop: Hop,
 }
 
-/// How a caller has reached the node.
+/// The way in which a caller reached the node.
 #[derive(Clone, Debug)]
 pub(crate) enum Hop {
-    /// The caller is whoever has opened the connection.
+    /// The caller opened the connection itself.
     Direct,
-    /// The caller is whoever has this bearer token.
+    /// The caller presented this bearer token.
     Token(Bearer),
-    /// The connection may be a proxy's, which speaks for everybody. Proxies mostly run as root.
+    /// The connection may come from a proxy, which can forward requests for any client. Proxies often run as root.
     PerhapsProxy,
-    /// The caller is whoever reaches the port for HTTPS, so that it may do nothing, even where everybody may do everything.
+    /// The caller is an unauthenticated client of the HTTPS port. It has no access, even on an open node.
     Stranger,
 }
 
-/// A bearer token that is checked again at each call, since a caller may follow what happens for longer than its token is good.
+/// A bearer token. It is verified again on each call, because a caller may watch for changes after its token has expired.
 #[derive(Clone)]
 pub(crate) struct Bearer {
     pub(crate) secret: String,
@@ -84,7 +84,7 @@ impl<S> Guard<S>
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
-    /// Wraps the server `inner` for a connection of `caller`, which is given with its name in records.
+    /// Wraps the server `inner` for a connection of `caller`, whose name in the audit log is `named`.
     pub(crate) fn new(
         inner: S,
         gate: Gate,
@@ -100,7 +100,6 @@ where
         }
     }
 
-    /// Sets how the caller has reached the node.
     #[must_use]
     pub(crate) fn over(self, hop: Hop) -> Self {
         let connection = Connection { hop, ..Connection::clone(&self.connection) };
@@ -136,7 +135,8 @@ where
         }
     }
 
-    /// Returns true if the caller may be anybody behind a proxy that runs as root, which matters unless everybody may do everything.
+    /// Returns true if the caller may be any client of a proxy that runs as root. Always false on an open node, where it does not
+    /// matter.
     fn is_behind_root(&self) -> bool {
         let Connection { caller, hop, .. } = &*self.connection;
         matches!(hop, Hop::PerhapsProxy)
@@ -148,7 +148,7 @@ where
         &self.connection.named.who
     }
 
-    /// Returns the owner whose tasks are the caller's own. None if the caller may be anybody.
+    /// Returns the owner name of the caller's tasks. `None` if the caller may be any client of a proxy.
     fn owner(&self) -> Option<&str> {
         (!self.is_behind_root()).then(|| self.who())
     }
@@ -159,7 +159,7 @@ where
 
     /// Checks that the caller's rights can meet a need.
     fn check_rights(&self, rights: &Rights, need: Need) -> Result<(), ApiError> {
-        // The owner of a task stays its owner after it has lost the right to submit others.
+        // A caller still owns its tasks after it has lost the right to submit new ones.
         let own_suffices = matches!(need, Need::OwnTask | Need::OwnTasks)
             && rights.role >= Role::Reader
             && self.owner().is_some();
@@ -169,7 +169,7 @@ where
         Err(denial::too_low(&self.gate, &self.connection.caller, self.is_behind_root(), rights, need))
     }
 
-    /// Returns the task that a caller means by an id or its beginning.
+    /// Returns the task with this ID or prefix.
     async fn task(&self, context: Context, id: &str) -> Result<TaskView, ApiError> {
         let asked = ApiRequest::Show { via: Via::Client, id: id.to_owned() };
         match self.ask(context, asked).await? {
@@ -184,7 +184,8 @@ where
     }
 }
 
-/// Returns the owner of what a caller creates, as access rules name it. `None` if it is unknown who calls.
+/// Returns the owner of the objects that a caller creates, in the syntax of the access rules. `None` if the caller is
+/// unidentified.
 pub(crate) fn owner(caller: &Caller) -> Option<Box<str>> {
     matches!(caller, Caller::User(_) | Caller::Token(_) | Caller::Certificate(_))
         .then(|| caller.to_string().into())

@@ -1,4 +1,4 @@
-//! The guard lets permitted calls through, and refuses the others, in front of a server that knows one task of root.
+//! Tests that the guard passes permitted calls and denies the others. The server behind it has one task, owned by root.
 
 mod jobs;
 
@@ -62,7 +62,7 @@ impl Scene {
     }
 }
 
-/// Returns the task as the caller sees it, or why it may not make the call.
+/// Returns the task's payload as the caller sees it, or the message of the denial.
 async fn ask(
     guard: &Guard<impl Serve<Req = ApiRequest, Resp = ApiResponse> + Clone>,
     cancel: bool,

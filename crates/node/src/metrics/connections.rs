@@ -9,7 +9,7 @@ use client::net::Origin;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case", const_into_str)]
 pub(crate) enum Entrance {
-    /// The port for nodes and for clients that speak RPC.
+    /// The RPC port for nodes and clients.
     Port,
     /// The Unix socket.
     Socket,
@@ -30,11 +30,11 @@ impl From<Origin> for Entrance {
     }
 }
 
-/// Numbers of open connections. Cheap to clone: clones count together.
+/// The numbers of open connections. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connections(Arc<[AtomicU64; 3]>);
 
-/// An open connection, which counts until it is dropped.
+/// A guard that counts a connection as open until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Open(Connections, Entrance);
 

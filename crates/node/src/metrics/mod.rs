@@ -1,15 +1,15 @@
-//! The node's metrics, as Prometheus reads them.
+//! The node's Prometheus metrics.
 //!
-//! Components count by themselves, in structs that they get through their options. Everything else is read when the metrics are
-//! asked for: from what the node knows, and from the dispatcher if this node leads. No other node is asked, and the coordination
-//! service neither, so that the metrics stay readable when those do not answer.
+//! Components update their own counters, which they receive through their options. Gauges are read on each scrape, from the
+//! node's state and, on the leader, from the dispatcher. A scrape queries neither other nodes nor the coordination service, so
+//! the metrics remain available when those are unresponsive.
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `snapshot` | [`Snapshot`]: the gauges, taken at one moment |
-//! | `workers` | the gauges of external workers |
-//! | `archive` | the gauges of the archive |
-//! | `connections` | open connections, by listener |
+//! | `snapshot` | [`Snapshot`]: the gauges at one point in time |
+//! | `workers` | The gauges of external workers |
+//! | `archive` | The gauges of the archive |
+//! | `connections` | Open connections, by listener |
 
 mod archive;
 mod connections;
@@ -31,10 +31,10 @@ use crate::guard::Gate;
 use crate::node_state::StateWatch;
 use crate::supervisor::stall_detectors::StallDetectors;
 
-/// Start of every name.
+/// The prefix of every metric name.
 const PREFIX: &str = "taskd";
 
-/// Counters that the parts of a node get. Cheap to clone: clones count together.
+/// The counters of a node's components. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) coord: coord::Metrics,
@@ -44,7 +44,7 @@ pub(crate) struct Counters {
     pub(crate) notify: notify::Metrics,
     pub(crate) archive: ::archive::Metrics,
     pub(crate) connections: Connections,
-    /// Lines of the log that were dropped. Counts nothing in a program with a log of its own.
+    /// The number of dropped log lines. It stays zero in an application that has its own logging.
     pub(crate) log_lines_dropped: Counter,
 }
 
@@ -63,7 +63,7 @@ impl Counters {
 /// Parts of the node from which the gauges are read.
 #[derive(Debug)]
 pub(crate) struct Sources {
-    /// Failures that this node has as the leader.
+    /// The failures that this node experiences as the leader.
     pub(crate) leader_stalls: tokio::sync::watch::Receiver<proto::status::Stalls>,
     pub(crate) progress: crate::progress::Monitor,
     pub(crate) node_state: StateWatch,
@@ -86,7 +86,7 @@ struct Inner {
     sources: Sources,
     /// Counters that every node exports.
     node: Registry,
-    /// Counters that only the leader exports, so that a sum over all nodes counts nothing of earlier leaders.
+    /// Counters that only the leader exports, so that a sum over all nodes excludes former leaders.
     leader: Registry,
 }
 
@@ -108,8 +108,8 @@ impl Metrics {
         Self(Arc::new(Inner { sources, node, leader }))
     }
 
-    /// Returns all metrics in the text format of Prometheus. If this node leads and its dispatcher does not answer within a second,
-    /// the leader's gauges are left out.
+    /// Returns all metrics in the Prometheus text format. If this node leads and its dispatcher does not respond within a second,
+    /// the leader's gauges are omitted.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -1,4 +1,4 @@
-//! The gauges, taken at one moment.
+//! The gauges at one point in time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +28,7 @@ const DISPATCHER_WITHIN: Duration = Duration::from_secs(1);
 const STATES: [State; 6] =
     [State::Ready, State::Draining, State::Drained, State::Stopping, State::Silent, State::Gone];
 
-/// A metric's name, its explanation, and its values. Each value has a label, or none if the metric has a single value.
+/// A metric's name, help text and values. Each value has a label, unless the metric has a single value.
 #[derive(Clone, Debug)]
 pub(super) struct Gauge {
     pub(super) name: &'static str,
@@ -37,7 +37,7 @@ pub(super) struct Gauge {
     pub(super) values: Vec<(String, f64)>,
 }
 
-/// Everything that is read when the metrics are asked for.
+/// The gauges that are read on each scrape.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     /// True if this node leads and dispatches tasks.
@@ -47,7 +47,7 @@ pub(super) struct Snapshot {
     stalled_schedules: Option<Vec<(String, StallCause)>>,
 }
 
-/// Builds a metric with one value; without any if `value` is none.
+/// Builds a metric with a single value, or with no sample if `value` is `None`.
 pub(super) fn one(name: &'static str, help: &'static str, value: Option<f64>) -> Gauge {
     Gauge { name, help, label: "", values: value.map(|value| (String::new(), value)).into_iter().collect() }
 }
@@ -73,7 +73,7 @@ pub(super) fn number(value: u64) -> f64 {
 }
 
 impl Snapshot {
-    /// Reads the node's state, and asks its own dispatcher if there is one.
+    /// Reads the node's state, and queries its dispatcher if it has one.
     pub(super) async fn take(sources: &Sources) -> Self {
         let published = sources.node_state.snapshot();
         let dispatcher = published.dispatcher.as_ref().map(|(_, handle)| handle.clone());
@@ -136,7 +136,7 @@ fn of_node(sources: &Sources, published: &NodeState) -> Vec<Gauge> {
     let stalls = stalls.map(|stalls| (stalls.component(), stalls.take_longest().as_secs_f64()));
     let vips = published.vips.as_ref().map(|vips| Arc::clone(&vips.view().borrow()));
     let held = vips.iter().flat_map(|view| {
-        // Nobody is to hold a service that is disabled.
+        // A disabled service is not supposed to have a holder.
         let enabled = |service| view.config.services.get(service).is_some_and(|service| service.enabled);
         let services = view.own.services.iter().filter(move |(service, _)| enabled(service));
         services.map(|(service, local)| (service.as_str().to_owned(), yes(local.phase == LocalPhase::Held)))
@@ -300,15 +300,15 @@ pub(super) fn of_stalls(stalls: &Stalls, log: Option<&LogStatus>) -> Vec<Gauge> 
     ]
 }
 
-/// Returns the state of each node. One that has vanished without having been stopped counts as silent, like a member that does not
-/// answer: the coordination service soon forgets a member that has crashed.
+/// Returns the state of each node. A node that disappeared without being stopped counts as silent, like an unresponsive member,
+/// because the coordination service soon drops a crashed member.
 pub(super) fn states(known: &[NodeGauge], absent: &[AbsentNode]) -> BTreeMap<NodeId, State> {
     let of_absent = |stopped| if stopped { State::Gone } else { State::Silent };
     let mut states: BTreeMap<NodeId, State> =
         absent.iter().map(|absent| (absent.node.clone(), of_absent(absent.stopped))).collect();
     for NodeGauge { node, state, drained, attempts, .. } in known {
         let state = match state {
-            // The operator knows.
+            // The operator drained the node, so its absence is expected.
             State::Gone if *drained => State::Gone,
             State::Gone => match states.get(node) {
                 Some(state) => *state,

@@ -24,7 +24,7 @@ fn a_node_that_vanished_is_silent_and_a_stopped_one_is_gone() {
         known("crashed", Gone, false, 2),
         known("drained", Drained, true, 0),
         known("drained-and-off", Gone, true, 0),
-        // The dispatcher learns of a member's end before the record of absent nodes does.
+        // The dispatcher notices that a member has left before the list of absent nodes is updated.
         known("just-crashed", Gone, false, 1),
         known("stopped", Gone, false, 0),
     ];

@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which a service must be down before that is reported. Every move includes a shorter gap.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
-/// The same for a service that a node is acquiring, which includes waiting for the previous holder's lease.
+/// The reporting delay for a service that a node is acquiring, which includes waiting for the previous holder's lease.
 const TAKING_AFTER: Duration = Duration::from_secs(120);
 
 /// The reported state of one service.

@@ -66,7 +66,6 @@ pub(crate) struct Notifiers {
     problems: watch::Sender<Vec<TargetProblem>>,
 }
 
-/// Creates the task and its handle.
 pub(crate) fn new(options: Options) -> (NotifierHandle, Notifiers) {
     let (current, handle) = watch::channel(None);
     let problems = watch::Sender::new(Vec::new());

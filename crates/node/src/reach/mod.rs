@@ -27,10 +27,10 @@ use crate::node_state::StateWatch;
 use crate::outage::OutageProbe;
 use crate::progress;
 
-/// Number of turns of the loop per unit of [`reachability`].
+/// The number of loop iterations per time unit of [`reachability`].
 const TURNS_PER_UNIT: u32 = 4;
 
-/// Units between two reads of the members by a candidate, or of the heartbeats by the leader of a large cluster.
+/// The interval, in units, at which a candidate reads the members, and the leader of a large cluster reads the heartbeats.
 const REFRESH: u32 = 2;
 
 /// Result of work that ran concurrently with the loop.
@@ -205,7 +205,7 @@ fn role(impaired_for: Option<Duration>, view: &View) -> Role {
     } else if view.obstacle.is_some() || view.readiness != Readiness::Ready {
         Role::Bystander
     } else {
-        // A former leader is no candidate for a moment after its handover, and has to retain its report.
+        // A former leader is briefly not a candidate after its handover, but must retain its report.
         let leader = view
             .leader
             .as_ref()

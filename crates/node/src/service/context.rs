@@ -1,4 +1,4 @@
-//! The context of an attempt, which its handler gets beside the payload.
+//! The context that an attempt's handler receives along with the payload.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,6 @@ pub enum SaveError {
 }
 
 impl Context {
-    /// Creates the context of an attempt that starts now.
     pub(super) fn begin(task: runner::Task) -> Self {
         let deadline = task.run_timeout.map(|timeout| Instant::now() + timeout);
         Self { task: Arc::new(task), deadline }

@@ -17,7 +17,7 @@ use super::Identity;
 use crate::encryption::ENDS_SOON;
 use crate::node_state::NodeState;
 
-/// Collects what this node knows itself, without asking other nodes.
+/// Collects this node's local state, without querying other nodes.
 pub(super) fn input(
     identity: &Identity,
     published: &NodeState,
@@ -117,7 +117,7 @@ pub(super) fn vips(published: &NodeState) -> Vips {
     let Some(handle) = &published.vips else { return Vips::default() };
     let view = Arc::clone(&handle.view().borrow());
     if !view.connected {
-        // Without a session the knowledge of services is outdated. The missing session is reported anyway.
+        // Without a session, the state of the services is outdated. The missing session is reported anyway.
         return Vips::default();
     }
     let leader = published.view.as_ref().and_then(|view| view.leader.as_ref()).map(|leader| &leader.node);
@@ -176,7 +176,7 @@ fn term(view: &View, now: Instant) -> Option<OwnTerm> {
         (None, Role::Elected(_) | Role::Suspended(_)) => {
             TermState::Suspended { since: Duration::ZERO, left: view.session_timeout }
         }
-        // The term's effects have ended.
+        // All work of the term has stopped.
         (None, Role::Resigning(_) | Role::Follower) => return None,
     };
     Some(OwnTerm { epoch, state })

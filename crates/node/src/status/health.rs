@@ -1,4 +1,4 @@
-//! Health checks of load balancers, supervisors and schedulers. They ask nobody else, so that they answer at once.
+//! Health checks for load balancers, supervisors and schedulers. They use only local state, so they respond immediately.
 
 use diagnosis::health::{is_live, is_ready, leads};
 use proto::vip::{LocalPhase, ServiceName};
@@ -7,7 +7,7 @@ use web::Check;
 use super::Reporter;
 
 impl Reporter {
-    /// Answers a health check with a sentence: `Ok` if it passes.
+    /// Evaluates a health check, and returns a one-sentence result that is `Ok` if the check passes.
     pub(crate) fn check(&self, check: Check<'_>) -> Result<String, String> {
         let input = self.input(&self.node_state.snapshot(), self.clock.now());
         match check {

@@ -18,18 +18,18 @@ const ZONE_BYTES_MAX: u64 = 64 * 1024;
 /// Number of hexadecimal digits of a hash. Two of a thousand machines share one with a probability of 1 in 10¹³.
 const HASH_DIGITS: usize = 16;
 
-/// Longest wait for the files, which are mostly in memory. A status must not wait for a disk that hangs.
+/// The timeout for reading the files, which are usually cached. A status request must not wait for a hung disk.
 const READ_WITHIN: Duration = Duration::from_millis(200);
 
 /// Reads the facts. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Machine {
-    /// Held while a thread reads, so that a disk that hangs holds up one.
+    /// Held during a read, so that a hung disk blocks only one thread.
     reading: Arc<Mutex<()>>,
 }
 
 impl Machine {
-    /// Returns the facts, which can change while the node runs. `None` if the disk does not answer.
+    /// Reads the machine's properties, which can change while the node runs. `None` if the read times out.
     pub(super) async fn status(&self) -> Option<MachineStatus> {
         self.read(here).await
     }
@@ -71,7 +71,7 @@ fn zone(variable: Option<&str>, local: &Path) -> (String, String) {
     };
     match rules(&file) {
         Some(rules) => (name, rules),
-        // The variable can have the rules themselves, such as `CET-1CEST`.
+        // The variable can contain the rules themselves, such as `CET-1CEST`.
         None if name.contains(|letter: char| letter.is_ascii_digit()) => (name.clone(), name),
         None => utc(),
     }
@@ -86,7 +86,7 @@ fn rules(file: &Path) -> Option<String> {
     Some(rules.to_owned()).filter(|_| bytes.starts_with(b"TZif"))
 }
 
-/// Returns a hash of the id in a file, since a machine's id should not leave it: see `machine-id(5)`.
+/// Returns a hash of the ID in a file, because a machine ID must not be exposed: see `machine-id(5)`.
 fn hash(file: &str) -> Option<String> {
     let id = fs::read_to_string(file).ok()?;
     let id = id.trim();
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(machine.read(move || hangs.recv().is_err()).await, None);
         assert_eq!(machine.status().await, None, "one thread is enough");
         drop(release);
-        // Whoever comes first waits for the thread.
+        // The next call waits for the blocked thread to finish.
         assert!(machine.status().await.is_some());
     }
 

@@ -1,4 +1,4 @@
-//! Rows of the members and facts that only the leader knows, from the quorum's view and from the dispatcher.
+//! Builds the member rows from the quorum's view, and adds the data that only the leader's dispatcher has.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
     rows.collect()
 }
 
-/// Returns the leader as far as this node knows, with the rest of its lease if this node leads.
+/// Returns the leader known to this node, with the remaining lease time if this node leads.
 pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
     let leader = view.leader.as_ref()?;
     let lease_ms = match &view.role {
@@ -79,7 +79,7 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
     })
 }
 
-/// Adds the settings that operators have made, such as drained nodes. Used when this node leads and therefore knows them itself.
+/// Adds the operators' settings, such as drained nodes. Used on the leader, which has them locally.
 pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Operations) {
     (input.paused, input.schedules_ahead) = (operations.paused, operations.schedules_ahead);
     input.paused_kinds = operations.paused_kinds;
@@ -88,7 +88,7 @@ pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Opera
     input.drained = drained.collect();
 }
 
-/// Adds what the leader knows about a node that runs tasks, such as its number of slots.
+/// Adds the leader's data about a runner, such as its number of slots.
 pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
     let absent = input.absent.iter().find(|absent| absent.node == seen.node && !absent.stopped);
     if let Some((absent, heard_ms)) = absent.zip(seen.heard.map(proto::millis))

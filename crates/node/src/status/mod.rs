@@ -37,21 +37,21 @@ use crate::guard::Gate;
 use crate::node_state::{NodeState, StateWatch};
 use crate::{progress, promising};
 
-/// Number of members that are asked at the same time.
+/// The number of members that are queried concurrently.
 const MEMBERS_AT_ONCE: usize = 16;
 
-/// Timeout of asking all members for their state. In a large cluster with many unreachable nodes, the status shows the remaining
-/// members as this node knows them.
+/// The timeout for querying all members. In a large cluster with many unreachable nodes, the status shows the remaining members
+/// from this node's view.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Timeout of counting tasks when another member asks for this node's status. Shorter than that member's timeout, so that the answer
-/// arrives even if the dispatcher is busy or hangs.
+/// The timeout for counting tasks when another member requests this node's status. It is shorter than that member's timeout, so
+/// that the response arrives even if the dispatcher is busy or hung.
 const FIGURES_WITHIN: Duration = Duration::from_millis(400);
 
-/// Number of members up to which every node's periodic report asks all others.
+/// The largest cluster in which every node's periodic report queries all other members.
 const SMALL_CLUSTER: usize = 7;
 
-/// The other nodes that are asked for a status.
+/// The other nodes that are queried for a status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
     /// None, because a member has requested the status.
@@ -75,7 +75,6 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Returns the identity of a node with this configuration.
     pub(crate) fn of(config: &Config) -> Self {
         Self {
             node: config.node.id.clone(),
@@ -90,7 +89,7 @@ impl Identity {
     }
 }
 
-/// Answers `taskd cluster status` on one node.
+/// Produces the output of `taskd cluster status` on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Reporter {
     pub(crate) identity: Identity,
@@ -103,13 +102,13 @@ pub(crate) struct Reporter {
     pub(crate) node_state: StateWatch,
     pub(crate) gate: Gate,
     pub(crate) encryption: Encryption,
-    /// Addresses of this process that lead to ZooKeeper's servers, with the servers' own.
+    /// The local tunnel addresses for the ZooKeeper servers, each paired with the server's real address.
     pub(crate) ways: Arc<[(String, String)]>,
     pub(crate) audit: Audit,
     pub(crate) archive: Option<archive::Handle>,
     pub(crate) failsafe: failsafe::Handle,
     pub(crate) machine: Machine,
-    /// Failures that this node has as the leader.
+    /// The failures that this node experiences as the leader.
     pub(crate) stalls: watch::Receiver<Stalls>,
     pub(crate) progress: progress::Monitor,
     /// Problems of notification targets. Empty unless this node leads.
@@ -117,12 +116,13 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Returns the cluster's status as this node sees it. Asks the other members too, unless the request came from a member.
+    /// Returns the cluster's status as this node sees it. Also queries the other members, unless the request came from a member.
     pub(crate) async fn report(&self, via: Via) -> ClusterStatus {
         self.compile(if via == Via::Peer { Scope::Local } else { Scope::Members }).await
     }
 
-    /// Returns the status for a purpose that every node has at intervals. In a large cluster, only the leader asks all members.
+    /// Returns the status for a report that every node makes periodically. In a large cluster, only the leader queries all
+    /// members.
     pub(crate) async fn periodic_report(&self) -> ClusterStatus {
         let is_large = self.node_state.view().is_some_and(|view| view.members.len() > SMALL_CLUSTER);
         let is_follower = self.node_state.dispatcher().is_none();
@@ -141,7 +141,7 @@ impl Reporter {
         if let Some(me) = input.members.iter_mut().find(|member| member.address == self.address) {
             me.access = Some(access.rules.clone());
             let encryption = self.encryption.status();
-            // Their next use tells whether that is still so.
+            // Drop the unencrypted connections, so that their next use tests whether the peers support TLS by now.
             self.encryption.worth_a_try().iter().for_each(|address| self.peers.forget(address));
             me.encryption = Some(encryption);
             me.audit_trouble = self.audit.trouble();
@@ -174,13 +174,14 @@ impl Reporter {
         if scope == Scope::Local
             && status.leader.as_ref().is_none_or(|leader| leader.node != status.answered_by)
         {
-            // Only the leader's list is used. With every list, one status would cost the square of the cluster's size.
+            // Only the leader's list is used. If every member sent its list, the cost of a status would be quadratic in the
+            // cluster's size.
             status.members.retain(|member| member.address == self.address);
         }
         status
     }
 
-    /// Puts the addresses of ZooKeeper's servers into the place of those through which this process reaches them.
+    /// Replaces the local tunnel addresses in `status` with the real addresses of the ZooKeeper servers.
     fn name_servers(&self, status: &mut ClusterStatus) {
         let coordination = &mut status.coordination;
         let servers = coordination.servers.iter_mut().map(|server| &mut server.address);
@@ -196,7 +197,7 @@ impl Reporter {
         }
     }
 
-    /// Asks the leader for its state, then all other members. The leader comes first because its list of members is the most
+    /// Queries the leader's state, then that of all other members. The leader comes first because its member list is the most
     /// recent.
     async fn ask_members(&self, scope: Scope, input: &mut StatusInput, status: &mut ClusterStatus) {
         // Compared by address, because another member may have the same id by mistake.
@@ -235,7 +236,7 @@ impl Reporter {
         input.asked = true;
     }
 
-    /// Asks the servers of the coordination service for their state. Returns nothing, without asking, while this node's
+    /// Queries the state of the coordination service's servers. Returns an empty list without a query while this node's
     /// connection works.
     async fn ask_servers(&self, published: &NodeState) -> Vec<ServerStatus> {
         let fine = published.view.as_ref().is_some_and(|view| {
@@ -249,7 +250,7 @@ impl Reporter {
         coordination::servers(&self.network, &published.hosts).await
     }
 
-    /// Explains why the cluster has no leader, as far as this node knows without asking other nodes.
+    /// Explains why the cluster has no leader, based only on local state.
     pub(crate) fn why_no_leader(&self) -> String {
         diagnosis::why_no_leader(&self.input(&self.node_state.snapshot(), self.clock.now()))
     }
@@ -260,7 +261,7 @@ impl Reporter {
         (!matches!(input.link, Link::Connected)).then(|| diagnosis::why_no_leader(&input))
     }
 
-    /// Returns what this node knows without asking other nodes.
+    /// Returns the diagnosis input from this node's local state.
     fn input(&self, published: &NodeState, now: Instant) -> StatusInput {
         collect::input(&self.identity, published, promising::status(&self.failsafe, published), now)
     }

@@ -14,7 +14,7 @@ use proto::status::ClusterStatus;
 /// The timeout of a request to one member.
 const TIMEOUT: Duration = Duration::from_millis(700);
 
-/// A member's status. Otherwise, the reason that the member or the check of its certificate has given, if any.
+/// A member's status, or an error with the reason from the member or from the verification of its certificate, if there is one.
 type Response = Result<ClusterStatus, Option<String>>;
 
 /// The requests in progress, by address. Cheap to clone.

@@ -11,7 +11,7 @@ pub(super) fn own() -> Option<String> {
     (started == std::process::id().to_string()).then(|| named(&groups)).flatten()
 }
 
-/// Returns the system's service that the control groups in `/proc/self/cgroup` belong to.
+/// Returns the name of the system service, given the contents of `/proc/self/cgroup`.
 fn named(groups: &str) -> Option<String> {
     let path = |line: &str| {
         let (_, rest) = line.split_once(':')?;
@@ -20,7 +20,7 @@ fn named(groups: &str) -> Option<String> {
     };
     let path = groups.lines().filter_map(path).find(|path| path.contains(".service"))?;
     let unit = path.split('/').find_map(|part| part.strip_suffix(".service"))?;
-    // Services of a user need another command.
+    // Skip user services, which need a different `systemctl` command.
     (is_plain(unit) && !path.starts_with("/user.slice/")).then(|| unit.to_owned())
 }
 

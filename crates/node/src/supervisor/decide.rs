@@ -20,14 +20,14 @@ pub(crate) enum Next {
     Nothing,
     Boot(Epoch),
     Stop,
-    /// Confirm that all of this node's work as the leader of this term has ended.
+    /// Confirm that all of this node's work as the leader of this term has stopped.
     ReportEnded(Epoch),
 }
 
 /// Decides whether to start or stop the dispatcher, from this node's role in the leader election.
 ///
-/// **Invariant** The end of a term is confirmed only while no dispatcher runs or stops. The confirmation lets another node take
-/// over early, which is safe only after all work of this term has ended.
+/// **Invariant** The end of a term is confirmed only while no dispatcher is running or stopping. The confirmation lets another
+/// node take over early, which is safe only after all work of this term has stopped.
 pub(crate) fn next(role: Standing, slot: SlotNow, node_stops: bool) -> Next {
     match (role, slot) {
         (Standing::Elected(term) | Standing::Suspended(term), SlotNow::Spent(epoch))
@@ -63,7 +63,7 @@ mod tests {
         use Standing::*;
         let (old, new) = (Epoch(3), Epoch(4));
         let rows = [
-            // role, slot, node stops, what to do
+            // The columns are the role, the slot, whether the node is stopping, and the expected step.
             (Follower, Idle, false, Nothing),
             (Follower, Active(old), false, Stop),
             (Elected(new), Idle, false, Boot(new)),

@@ -1,4 +1,4 @@
-//! Reacts to the quorum's views, and notices components that died.
+//! Reacts to the quorum's views, and detects components that have exited.
 
 use std::sync::Arc;
 
@@ -13,8 +13,7 @@ use super::slot::Slot;
 use super::{EXTENDED_BY, Part, Returned, StopCause, Supervisor, failure_of};
 use crate::links;
 
-/// Passes news about the cluster on to the parts of this node: the list of members to the dispatcher, the cluster's id to the
-/// connections.
+/// Distributes cluster changes within this node: the member list to the dispatcher, and the cluster ID to the connections.
 #[derive(Debug)]
 pub(crate) struct MembershipFeed {
     identity: NetIdentity,
@@ -37,7 +36,7 @@ impl MembershipFeed {
         self.members.subscribe()
     }
 
-    /// Returns the feature levels of the cluster and its members. A level stands for the features that a release supports.
+    /// Subscribes to the feature levels of the cluster and its members. A level identifies the features that a release supports.
     pub(crate) fn levels(&self) -> watch::Receiver<Arc<Levels>> {
         self.levels.subscribe()
     }
@@ -125,10 +124,10 @@ impl Supervisor {
             }
             Next::Stop => self.stop_dispatcher(),
             Next::ReportEnded(epoch) => {
-                // After an abort, effects may still be alive, so the term has to expire.
+                // After an abort, work of the term may still be running, so the term must expire instead.
                 let known_ended = self.stopping.as_ref().is_none_or(|stopping| stopping.abandoned.is_empty());
-                // Also while the quorum leaves: a claim that was in flight when the stop began is a term too, and the quorum
-                // waits for the report of its end.
+                // Report this even while the quorum is leaving. A claim that was in flight when the shutdown began is also a
+                // term, and the quorum waits for the report of its end.
                 if known_ended
                     && self.reported_ended != Some(epoch)
                     && matches!(self.quorum, Slot::Running(_) | Slot::Stopping { .. })
@@ -141,8 +140,8 @@ impl Supervisor {
         }
     }
 
-    /// Lets the node to which this leader hands over soon read the task log ahead. Without that, the cluster is without a leader
-    /// while its next one reads.
+    /// Has the node that is about to take over the leadership preload the task log. Otherwise, the cluster would have no leader
+    /// while that node reads the log.
     fn prepare_successor(&mut self, view: &quorum::View) {
         let wanted = self.options.settings.warm_standby && self.stopping.is_none();
         let successor = view.successor.as_ref().filter(|_| wanted);
@@ -157,7 +156,7 @@ impl Supervisor {
         let (peers, within) = (self.options.peers.clone(), self.share(EXTENDED_BY));
         self.begin(Part::Background, "the preferred leader's standby", async move {
             let preparing = links::prepare(&peers, &address, within);
-            // After the timeout, the node goes on reading. A stop would have to wait for a longer request.
+            // The other node continues reading after the timeout. A longer request would delay a shutdown.
             if let Ok(Err(why)) = tokio::time::timeout(within, preparing).await {
                 tracing::info!(%node, why, "{}", links::NO_STANDBY);
             }
@@ -165,7 +164,7 @@ impl Supervisor {
         });
     }
 
-    /// Stops the node if a component has ended by itself, or if a dispatcher does not end in time.
+    /// Stops the node if a component has exited unexpectedly, or if a dispatcher does not stop in time.
     pub(super) fn check_components(&mut self) {
         if self.stopping.is_some() {
             return;
@@ -173,7 +172,7 @@ impl Supervisor {
         if let Slot::Running(quorum) = &self.quorum
             && quorum.handle().has_ended()
         {
-            // Its session may stay alive without an owner, which blocks the cluster. The process has to end.
+            // Its session may stay alive without an owner and block the cluster, so the process must exit.
             self.begin_stop(StopCause::Failed("the quorum component exited unexpectedly".to_owned()));
         } else if let Slot::Running(runner) = &self.runner
             && runner.handle().has_ended()

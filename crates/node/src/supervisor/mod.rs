@@ -1,36 +1,37 @@
 //! The supervisor owns every component and awaits none of them.
 //!
 //! ```text
-//!             ┌──────────── joined tasks bring the typed values back ───────────┐
+//!             ┌────────────── joined tasks return the typed values ─────────────┐
 //!             ▼                                                                 │
-//!  start ─► leftover addresses go, runner boots, keeper starts ─► quorum connects, joins, runs ─► role Elected ─► dispatcher recovers
+//!  start ─► old addresses removed, runner boots, keeper starts ─► quorum connects, joins, runs ─► role Elected ─► dispatcher recovers
 //!                                                                               ▲               │
 //!                                                                effects ended ─┴─ role lost ◄──┘
-//!  stop  ─► (leads: the next leader reads ahead) ─► dispatcher ends ─► runner drains ─► virtual IPs are released ─► quorum leaves ─► keeper stops ─► listener closes
+//!  stop  ─► (leader: the successor preloads) ─► dispatcher stops ─► runner drains ─► virtual IPs are released ─► quorum leaves ─► keeper stops ─► listener closes
 //! ```
 //!
 //! **Invariants**
 //! - The loop only `select!`s. A transition runs as a task of `transitions` and returns its value as [`Returned`].
-//! - The keeper exists only in a node that runs its coordination service itself. It starts before the quorum and stops after
-//!   it, so that the session can be closed. Its failure ends the node, which would be cut off forever.
+//! - The keeper exists only in a node with an embedded coordination service. It starts before the quorum and stops after it, so
+//!   that the session can be closed. Its failure stops the node, which would otherwise be disconnected forever.
 //! - The archive runs on its own thread from the start. It makes its last upload after the runner has stopped, while the other
-//!   components stop. No component waits for it, and it fences nothing, so a storage that hangs never keeps the session open.
-//! - Failsafe mode starts as soon as leftover addresses are gone, learns of each session and term before any other component, and
+//!   components stop. No component waits for it, and it fences nothing, so hung storage never keeps the session open.
+//! - Failsafe mode starts as soon as stale addresses are removed, receives each session and term before any other component, and
 //!   stops alongside the virtual IPs.
-//! - Only [`Supervisor::run`] ends a component, and only once: the stop consumes the value.
-//! - Addresses that an earlier daemon left are removed before this node joins, its own before it leaves.
-//! - A component that misses its share of the stop deadline is aborted. The session is then abandoned instead of closed,
-//!   because effects that it fences may be alive.
-//! - A dispatcher whose term is over ends within the stop deadline, or the node stops. Otherwise the node would stay out of
-//!   the election forever.
-//! - Every turn of the loop is reported to the [`Watchdog`](watchdog::Watchdog), which runs outside of the runtime. Every
-//!   transition, and the loop itself, runs under one of the [stall detectors](stall_detectors::StallDetectors), which tell
-//!   the watchdog what blocks a thread.
-//! - A stop ends within its deadline (5 s), in the order dispatcher, runner, virtual IPs, quorum, keeper. Only the shims of a stop with `leave`
-//!   stay: each has its own fence, and the node's next daemon adopts it (`runner::adopt`) before it joins.
-//! - A start ends or adopts the processes that the last daemon left, and removes its addresses, before it joins.
-//! - A task that blocks its thread for 1 s costs the node its leadership, for 4 s its process (`watchdog`). These limits and
-//!   the dispatcher's deadline count only time in which the node could run, so a lack of CPU time never stops it.
+//! - Only [`Supervisor::run`] stops a component, and only once, because stopping consumes the value.
+//! - An earlier daemon's addresses are removed before this node joins, and its own addresses before it leaves.
+//! - A component that exceeds its share of the stop deadline is aborted. The session is then abandoned instead of closed, because
+//!   work that it fences may still be running.
+//! - A dispatcher whose term is over stops within the stop deadline, or the node stops. Otherwise the node would stay out of the
+//!   election forever.
+//! - Every loop iteration is reported to the [`Watchdog`](watchdog::Watchdog), which runs outside the runtime. Every transition,
+//!   and the loop itself, runs under one of the [stall detectors](stall_detectors::StallDetectors), which report blocked threads
+//!   to the watchdog.
+//! - A shutdown finishes within its deadline (5 s by default), in the order dispatcher, runner, virtual IPs, quorum, keeper. Only
+//!   a shutdown with `leave` leaves shims running. Each has its own fence, and the node's next daemon adopts it (`runner::adopt`)
+//!   before it joins.
+//! - Before joining, a starting node terminates or adopts the processes of the previous daemon, and removes its addresses.
+//! - A task that blocks its thread makes the node resign after 1 s, and terminates the process after 4 s (`watchdog`). These
+//!   limits and the dispatcher's deadline count only time in which the node could run, so a lack of CPU time never stops it.
 
 pub(crate) mod decide;
 pub(crate) mod follow;
@@ -79,21 +80,20 @@ type RunningFailsafe = failsafe::Failsafe<failsafe::Running>;
 type Keeper = keeper::server::Server;
 type ServingVips = vip::Vip<vip::Serving>;
 
-/// Upper bound on the time between two turns of the supervisor's loop. Each turn checks deadlines, and shows the watchdog that
-/// the loop is alive.
+/// The maximum interval between iterations of the supervisor's loop. Each iteration checks deadlines and notifies the watchdog.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Pause between two attempts to join the cluster.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// Pause before this node tries again to join a cluster that it can join only once a person has solved a problem.
+/// The delay before retrying a join that cannot succeed until an operator has solved a problem.
 const BARRED_PAUSE: Duration = Duration::from_secs(2);
 
-/// Part of the stop deadline, in percent, for asking other nodes before any component ends: the leader to let tasks run on, and
-/// the next leader to read the task log.
+/// The share of the stop deadline, in percent, for requests before any component stops: to the leader, to let tasks keep running,
+/// and to the next leader, to preload the task log.
 const EXTENDED_BY: u32 = 15;
 
-/// Part of the stop deadline, in percent, after which the dispatcher must have ended. The next constants are the same for the
-/// other components.
+/// The share of the stop deadline, in percent, by which the dispatcher must have stopped. The following constants do the same for
+/// the other components.
 const DISPATCHER_BY: u32 = 30;
 const RUNNER_BY: u32 = 72;
 const VIPS_BY: u32 = 84;
@@ -147,7 +147,7 @@ enum Part {
 struct Handover {
     since: Instant,
     leave: bool,
-    /// Cancelled when the next leader has read the task log or has reported a failure.
+    /// Canceled when the next leader has read the task log or has reported a failure.
     done: CancellationToken,
 }
 
@@ -172,7 +172,7 @@ pub(crate) struct Settings {
     pub(crate) drain_within: Duration,
     /// Extra time for which tasks may run without a daemon, with [`OnStop::Leave`].
     pub(crate) restart_extension: Duration,
-    /// True if the next leader reads the task log before this node hands the leadership over.
+    /// Whether the next leader preloads the task log before this node hands over its leadership.
     pub(crate) warm_standby: bool,
     /// Priority in the leader election, which this node sets when it first joins the cluster.
     pub(crate) priority: Option<i32>,
@@ -191,7 +191,6 @@ impl Settings {
     }
 }
 
-/// Arguments for creating a [`Supervisor`].
 #[derive(Debug)]
 pub(crate) struct Options {
     pub(crate) settings: Settings,
@@ -260,9 +259,9 @@ pub(crate) struct Supervisor {
     term: Option<Epoch>,
     /// Last term of leadership from which this node has resigned.
     gave_up: Option<Epoch>,
-    /// Time at which the dispatcher was asked to end. Set only if the node itself keeps running.
+    /// The time at which the dispatcher's stop was requested, until it has stopped.
     ending: Option<Instant>,
-    /// Last term of leadership for which this node has confirmed that all its work has ended.
+    /// The last term for which this node has confirmed that all its work has stopped.
     reported_ended: Option<Epoch>,
     view: Option<watch::Receiver<Arc<quorum::View>>>,
     /// Session, membership and term of leadership that were last passed to the component for virtual IPs.
@@ -270,7 +269,7 @@ pub(crate) struct Supervisor {
     vip_moves: VipMoves,
     /// Last query for the coordination service's version: the start of the connection that caused it, and a handle to cancel it.
     asked: Option<(Instant, AbortHandle)>,
-    /// Node that was asked to read the task log, because this node hands over to it soon.
+    /// The node that was requested to preload the task log, because it is about to take over the leadership.
     successor: Option<NodeId>,
     /// Time at which the node stops even if tasks still run. Set while a stop waits for running tasks.
     draining: Option<Instant>,
@@ -321,7 +320,7 @@ impl Supervisor {
         }
     }
 
-    /// Runs the node until a stop is requested or a component fails for good. Then stops all components.
+    /// Runs the node until a stop is requested or a component fails permanently. Then stops all components.
     ///
     /// # Cancel safety
     /// Not cancel safe: dropping the future aborts the components without stopping them.
@@ -447,7 +446,7 @@ impl Supervisor {
     }
 }
 
-/// Writes to the history that tests evaluate: the node opens or closes a resource. Does nothing outside of tests.
+/// Records in the test history that the node opens or closes a resource. Does nothing outside of tests.
 pub(crate) fn record(failpoints: &Failpoints, clock: &SharedClock, what: &str, resource: &str) {
     failpoints.record(clock.now(), || format!("{what} {resource} id=1"));
 }
@@ -456,7 +455,7 @@ pub(crate) fn record(failpoints: &Failpoints, clock: &SharedClock, what: &str, r
 fn failure_of(dispatcher: &dispatcher::Handle) -> Option<String> {
     let failed = dispatcher.failed();
     let said = failed.borrow().clone();
-    // The sender is gone: the loop itself has ended.
+    // A dropped sender means that the dispatcher's loop has exited.
     said.or_else(|| {
         failed.has_changed().is_err().then(|| "the dispatcher loop exited unexpectedly".to_owned())
     })

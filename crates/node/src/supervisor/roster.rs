@@ -21,8 +21,8 @@ const PENDING_INTERVAL: Duration = Duration::from_secs(1);
 const REJOIN_MAX: Duration = Duration::from_secs(4);
 
 impl Supervisor {
-    /// Starts failsafe mode. The previous daemon's addresses must be gone, because a promise tells a holder that this machine does
-    /// not have them.
+    /// Starts failsafe mode. The previous daemon's addresses must already be removed, because a promise assures a holder that
+    /// this machine does not have them.
     pub(super) fn start_failsafe(&mut self) {
         if let Some(ready) = self.unstarted_failsafe.take() {
             self.failsafe = Slot::Running(ready.start());

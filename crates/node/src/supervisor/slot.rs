@@ -1,19 +1,19 @@
-//! State of an owned component.
+//! The state of an owned component.
 //!
-//! The component's value is either here, or inside of a joined task that brings it back: the owner loop never awaits a
+//! The component's value is either stored here or held by a joined task that returns it, so the owner loop never awaits a
 //! component.
 
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A component of the node in any stage of its life, from before its start to after its end.
+/// A component of the node at any stage of its life cycle.
 #[derive(Debug)]
 pub(crate) enum Slot<T> {
     /// The component does not run.
     Idle,
     /// A background task is starting the component.
     Booting {
-        /// Asks the starting component to give up and clean up.
+        /// Requests that the starting component cancel its start and clean up.
         cancel: CancellationToken,
         /// Aborts the background task that starts the component.
         abort: AbortHandle,
@@ -25,7 +25,7 @@ pub(crate) enum Slot<T> {
         /// Aborts the background task that stops the component.
         abort: AbortHandle,
     },
-    /// The component has ended and is not started again.
+    /// The component has stopped and will not be restarted.
     Done,
 }
 
@@ -56,7 +56,7 @@ impl<T> Slot<T> {
         self.take_running()
     }
 
-    /// Aborts the background task that starts or stops the component. The caller still has to wait for its end.
+    /// Aborts the background task that starts or stops the component. The caller must still join the task.
     pub(crate) fn abort(&self) {
         if let Self::Booting { abort, .. } | Self::Stopping { abort } = self {
             abort.abort();

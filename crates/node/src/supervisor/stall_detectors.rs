@@ -35,7 +35,6 @@ impl StallDetectors {
         }
     }
 
-    /// Returns the detectors of all components.
     pub(crate) fn all(&self) -> [&StallDetector; 9] {
         [
             &self.runner,

@@ -1,4 +1,4 @@
-//! The stop: its order, the shares of its deadline, and what is aborted when a share is missed.
+//! The shutdown sequence: its order, each component's share of the deadline, and aborting components that are late.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::config::OnStop;
 use crate::links;
 
 impl Supervisor {
-    /// Begins the requested stop. With [`OnStop::Drain`], first waits for the running tasks to end.
+    /// Begins the requested stop. With [`OnStop::Drain`], first waits for the running tasks to finish.
     pub(super) fn stop_requested(&mut self, on_stop: OnStop) {
         match (on_stop, &self.runner) {
             (OnStop::Drain, Slot::Running(runner)) => {
@@ -30,8 +30,8 @@ impl Supervisor {
         }
     }
 
-    /// Stops the node. If it leads, lets the next leader read the task log first, so that the cluster is without a leader only
-    /// briefly. `leave` means that running tasks go on without this daemon.
+    /// Stops the node. A leader first lets its successor preload the task log, so that the cluster is only briefly without a
+    /// leader. `leave` means that running tasks continue without this daemon.
     fn hand_over(&mut self, leave: bool) {
         let leads = matches!(self.dispatcher, Slot::Running(_)) && self.options.settings.warm_standby;
         let view = self.published.borrow().view.clone().filter(|_| leads);
@@ -68,8 +68,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends running tasks after all if a second request asks for that. systemd sends both requests within a millisecond when the
-    /// machine shuts down, in either order.
+    /// Terminates the running tasks after all if a second request specifies `Kill`. systemd sends both requests within a
+    /// millisecond when the machine shuts down, in either order.
     pub(super) fn stop_leaving_tasks(&mut self, on_stop: OnStop) {
         if on_stop == OnStop::Kill {
             self.handing.iter_mut().for_each(|handing| handing.leave = false);
@@ -77,8 +77,8 @@ impl Supervisor {
         }
     }
 
-    /// Makes the runner accept no more work, and tell the leader so. With `leave`, the runner also asks the leader to let this node's
-    /// tasks run for longer without a daemon. [`awaits_leader`](Self::awaits_leader) tells whether the answer is still missing.
+    /// Makes the runner stop accepting work and notify the leader. With `leave`, the runner also requests that this node's tasks
+    /// may run longer without a daemon. [`awaits_leader`](Self::awaits_leader) returns whether the response is still pending.
     fn close_runner(&self, leave: bool) {
         let Slot::Running(runner) = &self.runner else { return };
         if leave {
@@ -88,7 +88,7 @@ impl Supervisor {
         }
     }
 
-    /// Continues a stop that waits for running tasks, when no task runs any more or the time is over.
+    /// Continues a draining stop once no task is running or the drain deadline has passed.
     pub(super) fn advance_drain(&mut self, on_stop: OnStop) {
         let Some(until) = self.draining else { return };
         if self.stopping.is_some() || self.handing.is_some() {
@@ -110,8 +110,8 @@ impl Supervisor {
         }
     }
 
-    /// Stops the node without a request, because of `cause`. Running tasks go on without this daemon if `tasks.on_stop` permits
-    /// that.
+    /// Stops the node without a request, because of `cause`. Running tasks continue without this daemon if `tasks.on_stop`
+    /// permits it.
     pub(super) fn begin_stop(&mut self, cause: StopCause) {
         let leave = match &cause {
             StopCause::Requested | StopCause::Failed(_) => self.options.settings.on_stop == OnStop::Leave,
@@ -147,19 +147,19 @@ impl Supervisor {
         if let Some((_, asking)) = &self.asked {
             asking.abort();
         }
-        // A quorum that is still starting holds nothing, so its start is cancelled at once.
+        // A quorum that is still starting holds nothing, so cancel its start immediately.
         if let Slot::Booting { cancel, .. } = &self.quorum {
             cancel.cancel();
         }
     }
 
-    /// Takes the next step of the stop. The components end in this order: dispatcher, runner, virtual IPs and failsafe mode,
+    /// Takes the next step of the shutdown. The components stop in this order: dispatcher, runner, virtual IPs and failsafe mode,
     /// quorum, embedded coordination service.
     pub(super) fn advance_stop(&mut self) {
         if self.stopping.is_none() {
             return;
         }
-        // First, because this node's own dispatcher may have to answer.
+        // This comes first, because the response may have to come from this node's own dispatcher.
         if self.awaits_leader() {
             return;
         }
@@ -189,8 +189,8 @@ impl Supervisor {
         self.stop_keeper();
     }
 
-    /// True while the stop waits for the leader's permission to let tasks run for longer without a daemon, or for this node's own
-    /// dispatcher to record the runner's farewell. Another leader records it while the runner stops.
+    /// Returns true while the stop waits for the leader's permission to let tasks run longer without a daemon, or for the local
+    /// dispatcher to record the runner's shutdown report. A remote leader records that report while the runner stops.
     fn awaits_leader(&self) -> bool {
         let leaves = self.stopping.as_ref().is_some_and(|stopping| stopping.leave);
         let Slot::Running(runner) = &self.runner else { return false };
@@ -202,7 +202,7 @@ impl Supervisor {
         !handle.has_ended() && (extends || parts) && !self.remaining(EXTENDED_BY).is_zero()
     }
 
-    /// Wakes the supervisor's loop as soon as a leader has recorded the runner's farewell.
+    /// Wakes the supervisor's loop as soon as a leader has recorded the runner's shutdown report.
     fn wake_when_parted(&mut self) {
         let Slot::Running(runner) = &self.runner else { return };
         let (mut status, within) = (runner.handle().status(), self.remaining(EXTENDED_BY));
@@ -212,7 +212,7 @@ impl Supervisor {
         });
     }
 
-    /// True if this node's dispatcher can answer.
+    /// Returns true if this node's dispatcher can respond.
     fn leads(&self) -> bool {
         let published = self.published.borrow();
         let elected =
@@ -220,8 +220,8 @@ impl Supervisor {
         elected && published.dispatcher.is_some()
     }
 
-    /// Aborts a component that has not ended after `percent` of the stop deadline. Parts of it may still run, so the ZooKeeper
-    /// session is left to expire instead of being closed.
+    /// Aborts a component that has not stopped after `percent` of the stop deadline. Parts of it may still be running, so the
+    /// ZooKeeper session is left to expire instead of being closed.
     pub(super) fn abort_if_late(&mut self, part: Part, percent: u32) {
         if !self.remaining(percent).is_zero() {
             return;
@@ -242,8 +242,8 @@ impl Supervisor {
         }
     }
 
-    /// Records that parts of a component may still run. Keeps the ZooKeeper session open until the process ends, so that no other
-    /// node takes over their work too early.
+    /// Records that parts of a component may still be running. Keeps the ZooKeeper session open until the process exits, so that
+    /// no other node takes over their work too early.
     pub(super) fn abandon(&mut self, part: Part) {
         if let Some(stopping) = &mut self.stopping {
             stopping.abandoned.push(part.into_str());

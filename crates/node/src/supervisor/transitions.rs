@@ -1,4 +1,4 @@
-//! Starting and stopping components: each transition is a joined task that brings the typed value back.
+//! Starts and stops components. Each transition is a joined task that returns the typed value.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -44,7 +44,7 @@ impl QuorumFailure {
         }
     }
 
-    /// Returns the problem that a person has to solve first, and what to do.
+    /// Returns the problem that an operator must solve first, with a hint.
     fn barrier(&self) -> Option<Advice> {
         match self {
             Self::Connect(_) => None,
@@ -64,8 +64,8 @@ async fn boot_quorum(
     Ok(joined.run())
 }
 
-/// Reports that the dispatcher of a new term gets on with its recovery, so that this node stays the leader for longer than
-/// `election.serve_deadline`. If the recovery hangs, nothing is reported, and another node leads.
+/// Reports the recovery progress of a new term's dispatcher, so that this node can stay the leader beyond
+/// `election.serve_deadline`. If the recovery hangs, nothing is reported, and another node takes over.
 async fn report_progress(quorum: Option<quorum::Handle>, epoch: Epoch, progress: Progress) -> Infallible {
     let mut seen = 0;
     loop {
@@ -92,7 +92,7 @@ fn reach(mut address: SocketAddr) -> SocketAddr {
 }
 
 impl Supervisor {
-    /// Writes to the history that tests evaluate: the node opens or closes a resource. Does nothing outside of tests.
+    /// Records in the test history that the node opens or closes a resource. Does nothing outside of tests.
     pub(super) fn record(&self, what: &str, resource: &str) {
         super::record(&self.options.failpoints, &self.clock, what, resource);
     }
@@ -122,7 +122,6 @@ impl Supervisor {
         abort
     }
 
-    /// Starts the embedded coordination service, if this node has one.
     pub(super) fn start_keeper(&mut self, keeper: Option<KeeperStart>) {
         let Some(KeeperStart { options, seed }) = keeper else {
             self.keeper = Slot::Done;
@@ -133,7 +132,7 @@ impl Supervisor {
         let abort = self.begin(Part::Keeper, "startup", async move {
             Returned::KeeperStarted(keeper::server::Server::start(options, clock, seed).await.map(Box::new))
         });
-        // Dropping the start ends everything that it began, so it needs no token.
+        // Dropping the future cleans up everything that it started, so the token is unused.
         self.keeper = Slot::Booting { cancel: CancellationToken::new(), abort };
     }
 
@@ -149,7 +148,7 @@ impl Supervisor {
     /// Joins the cluster as soon as that is possible. The coordination service must be reachable, and everything that an earlier
     /// daemon left on this machine must be gone, because joining deletes that daemon's records.
     pub(super) fn boot_quorum_if_due(&mut self) {
-        // `Done` before any stop: this node runs no keeper.
+        // Before a shutdown, `Done` means that this node has no keeper.
         if matches!(self.keeper, Slot::Running(_) | Slot::Done)
             && matches!((&self.runner, &self.quorum), (Slot::Running(_), Slot::Idle))
             && matches!(self.vips, Slot::Running(_) | Slot::Done)
@@ -261,8 +260,8 @@ impl Supervisor {
                 let stopped = running.stop(within).await;
                 let clean = match stopped.report() {
                     quorum::Report::Closed | quorum::Report::NoSession => true,
-                    // All effects have ended and nothing renews the session, so ZooKeeper's silence is no failure of this
-                    // stop.
+                    // All work has stopped and nothing renews the session, so the missing confirmation does not make the stop
+                    // unclean.
                     quorum::Report::Unconfirmed { why } => {
                         tracing::warn!(%why, "ZooKeeper did not confirm that the session was closed; leaving it to expire");
                         true
@@ -300,8 +299,8 @@ impl Supervisor {
         }
     }
 
-    /// Asks the coordination service for its kind and version. Done once for each connection, because the service may have been
-    /// replaced since the last connection.
+    /// Queries the kind and version of the coordination service. This happens once per connection, because the service may have
+    /// been replaced in between.
     pub(super) fn ask_coordination(&mut self, connected: Instant) {
         let embedded = matches!(self.keeper, Slot::Running(_));
         if embedded || self.asked.as_ref().is_some_and(|(asked, _)| *asked == connected) {
@@ -421,7 +420,7 @@ impl Supervisor {
                 }
             }
             Returned::QuorumBooted(Err(failure)) => {
-                // Nothing is claimed yet, so there is nothing to give up: report the error and try again.
+                // Nothing has been claimed yet, so there is nothing to release. Report the error and retry.
                 let trouble = text::with_causes(&failure);
                 if self.published.borrow().trouble.as_deref() != Some(&*trouble) {
                     tracing::warn!(error = %trouble, "cannot join the cluster yet; retrying");

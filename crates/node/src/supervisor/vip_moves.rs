@@ -1,4 +1,4 @@
-//! Moves of virtual IPs, which every node notices and the leader adds to the feed of changes.
+//! Moves of virtual IPs, which every node detects and the leader adds to the change feed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,13 +8,13 @@ use proto::vip::{LocalPhase, ServiceName};
 use super::Supervisor;
 use super::slot::Slot;
 
-/// Number of moves that wait for a dispatcher on this node.
+/// The maximum number of moves that are queued until this node has a dispatcher.
 const UNTOLD_MAX: usize = 32;
 
-/// Age from which a move is no news for a new leader, in milliseconds. Long enough for the election that a lost holder causes.
+/// The age beyond which a new leader discards a queued move, in milliseconds. It covers the election that a lost holder causes.
 const UNTOLD_MS_MAX: u64 = 60_000;
 
-/// Node that has each service, and the moves that no dispatcher of this node was told of.
+/// The holder of each service, and the moves that have not been reported to a local dispatcher.
 #[derive(Debug, Default)]
 pub(super) struct VipMoves {
     on: BTreeMap<ServiceName, NodeId>,
@@ -29,7 +29,7 @@ struct VipMove {
 }
 
 impl VipMoves {
-    /// Compares what the nodes report with what they reported before.
+    /// Detects moves by comparing the nodes' reports with the previous holders.
     fn notice(&mut self, view: &vip::View) {
         for (name, service) in &view.config.services {
             let holds = |report: &proto::vip::NodeReport| {
@@ -59,7 +59,7 @@ impl VipMoves {
 }
 
 impl Supervisor {
-    /// Notices moves of virtual IPs, and tells the dispatcher if this node leads.
+    /// Detects moves of virtual IPs, and reports them to the dispatcher if this node leads.
     pub(super) fn tell_vip_moves(&mut self) {
         let Slot::Running(vips) = &self.vips else { return };
         let view = vips.handle().view();

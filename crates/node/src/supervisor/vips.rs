@@ -1,5 +1,5 @@
-//! Virtual IPs in the node's life cycle: leftover addresses are removed before the node joins, all addresses before it
-//! leaves. Between these, the driver gets each session and term.
+//! Virtual IPs in the node's life cycle. Stale addresses are removed before the node joins, and all addresses before it leaves.
+//! In between, the driver receives each session and term.
 
 use proto::Epoch;
 use proto::vip::{Backend, LocalPhase, NodeReport};
@@ -44,7 +44,7 @@ impl Supervisor {
                 self.record("open", "vips");
                 self.vips = Slot::Running(serving);
                 self.start_failsafe();
-                // Pass on settings that were reloaded during the cleaning.
+                // Apply the settings that were reloaded during the cleanup.
                 self.hand_over_facts();
                 self.publish_vips_gone();
                 self.boot_quorum_if_due();
@@ -72,7 +72,7 @@ impl Supervisor {
         let Slot::Running(vips) = &self.vips else { return };
         let term = match &view.role {
             quorum::Role::Elected(term) => view.term_recorded.then_some(term),
-            // Assignments of such a term would be refused.
+            // Assignments under such a term would be rejected.
             quorum::Role::Suspended(_) | quorum::Role::Resigning(_) | quorum::Role::Follower => None,
         };
         let session = view.control.as_ref().zip(view.member.as_ref());
@@ -95,7 +95,7 @@ impl Supervisor {
         self.vips_fed = fed;
     }
 
-    /// Passes this node's settings for virtual IPs on after the configuration file was reloaded.
+    /// Passes the reloaded virtual IP settings to the driver.
     pub(super) fn hand_over_facts(&mut self) {
         let facts = self.options.facts.borrow_and_update().clone();
         if let Slot::Running(vips) = &self.vips {
@@ -136,8 +136,8 @@ mod tests {
 
     use super::*;
 
-    /// A session that is followed by another one in the same process leaves its `holder` as a fence, unless all of it is
-    /// over here.
+    /// When a new session replaces an old one in the same process, the old `holder` record remains as a fence unless every
+    /// service is idle on this machine.
     #[test]
     fn the_fence_falls_only_where_no_service_is_in_any_phase_but_idle() {
         use LocalPhase::{Blocked, Held, Idle, Probing, Releasing, Waiting};

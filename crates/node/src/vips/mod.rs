@@ -15,13 +15,13 @@ use vip::net::{Backend, dry_run};
 pub(crate) use self::namespace_lock::NamespaceLock;
 use crate::config::{Config, Problem, VipBackend};
 
-/// Upper bound on waiting for the lock that keeps other processes from changing virtual IPs. The kernel needs a moment to free
+/// The timeout for acquiring the lock that keeps other processes from changing virtual IPs. The kernel needs a moment to release
 /// the lock of a killed daemon.
 const ALONE_WITHIN: Duration = Duration::from_millis(500);
 const ALONE_RETRY: Duration = Duration::from_millis(20);
 
-/// Error message if another process has the lock on virtual IPs. Does not say that this process is a taskd, because any program
-/// can take the lock's name.
+/// The error message if another process holds the virtual IP lock. It does not assert that the holder is taskd, because any
+/// process can bind the lock's name.
 const TAKEN: &str = "another local process, probably another taskd that manages virtual IPs, holds the lock @taskd-vip; \
      find it with `ss -xlp | grep @taskd-vip` and stop one of the two processes";
 
@@ -29,7 +29,7 @@ const TAKEN: &str = "another local process, probably another taskd that manages 
 #[derive(Debug)]
 pub(crate) struct AddressAccess {
     pub(crate) backend: Arc<dyn Backend>,
-    /// Reason why addresses are not really changed, although the configuration does not ask for a dry run.
+    /// The reason for falling back to a dry run that the configuration did not request.
     pub(crate) why_dry: Option<String>,
     pub(crate) announcer: Arc<dyn Announcer>,
     pub(crate) guard: Option<GuardProgram>,
@@ -50,12 +50,11 @@ pub(crate) fn facts(config: &Config) -> vip::Facts {
     }
 }
 
-/// Prepares the access to this machine's addresses that the configuration asks for, and logs the choice. `None` if the node does
-/// not manage virtual IPs.
+/// Prepares the configured backend for this machine's addresses, and logs the choice. `None` if the node does not manage virtual
+/// IPs.
 ///
 /// # Errors
-/// The configuration demands that addresses are changed in the kernel, which is not possible, or this machine's network
-/// interfaces cannot be read.
+/// The configuration requires the netlink backend and it is unavailable, or this machine's network interfaces cannot be read.
 pub(crate) async fn machine(
     config: &Config,
     clock: &SharedClock,
@@ -98,7 +97,7 @@ pub(crate) async fn machine(
     }
 }
 
-/// Returns an access that only pretends to change addresses. It still reads this machine's real network interfaces.
+/// Returns the dry-run backend, which only simulates address changes. It still reads this machine's real network interfaces.
 fn dry(clock: &SharedClock, why_dry: Option<String>) -> Result<AddressAccess, Problem> {
     let seen = Netlink::open().map_err(|error| {
         Problem::at(
@@ -115,8 +114,8 @@ fn dry(clock: &SharedClock, why_dry: Option<String>) -> Result<AddressAccess, Pr
     })
 }
 
-/// Returns an access that changes addresses in the kernel. Fails if this process lacks the permission, or if another process on
-/// this machine already has such an access.
+/// Returns the backend that changes addresses in the kernel. Fails if this process lacks the permission, or if another local
+/// process holds the lock.
 async fn real(clock: &SharedClock, guard: Option<GuardProgram>) -> Result<AddressAccess, String> {
     netlink::permitted()?;
     let alone = alone().await?;

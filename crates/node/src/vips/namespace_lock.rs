@@ -1,12 +1,12 @@
-//! Lock that lets one process per network namespace change addresses. At its start each removes all addresses with taskd's
-//! tag, so two would remove each other's.
+//! A lock that lets only one process per network namespace change addresses. Each process removes all addresses with taskd's tag
+//! at startup, so two of them would remove each other's.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// Name of the abstract Unix socket that serves as a lock. The kernel frees the name when the process ends, and each network
-/// namespace has its own.
+/// The name of the abstract Unix socket that serves as the lock. The kernel releases the name when the process exits, and each
+/// network namespace has its own names.
 const NAME: &[u8] = b"taskd-vip";
 
 /// Lock that only one process in a network namespace can have. Dropping the value releases it.

@@ -113,7 +113,7 @@ impl Resources {
             user: self.config.exec.user.clone(),
             supplementary_groups: self.config.exec.supplementary_groups,
             withheld_variables: node_config::withheld_variables(&self.config),
-            // Supervisors of tasks have another working directory.
+            // Make the path absolute, because shims have a different working directory.
             secrets: self
                 .config
                 .exec

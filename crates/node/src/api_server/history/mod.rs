@@ -1,7 +1,8 @@
 //! Task queries on the leader that fall back to the archive.
 //!
-//! The dispatcher is always asked first, and the archive only about what the dispatcher no longer has. A request for a retained
-//! task therefore never waits for the storage, and a retained task always takes precedence over an archived one with the same ID.
+//! The dispatcher is always queried first, and the archive only for tasks that the dispatcher no longer has. A request for a
+//! retained task therefore never waits for the storage, and a retained task always takes precedence over an archived one with the
+//! same ID.
 //!
 //! | module | contents |
 //! |---|---|
@@ -26,7 +27,7 @@ use proto::task::{TaskState, TaskView};
 pub(super) use self::bulk::BulkCall;
 use super::ApiServer;
 
-/// The timeout of a lookup that the response depends on. Clients ask another node after 5 s.
+/// The timeout of a lookup that the response depends on. Clients switch to another node after 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(3_500);
 
 /// The timeout of a lookup that only adds details to a response.
@@ -109,7 +110,8 @@ impl History {
         }
     }
 
-    /// Waits for the dispatcher's `change` to a task. If the task is archived, the error says that it can no longer be `changed`.
+    /// Waits for the dispatcher's `change` to a task. If the task is archived, the error reports that it can no longer be
+    /// `changed`.
     pub(super) async fn change<T>(
         self,
         id: &str,
@@ -142,7 +144,7 @@ impl History {
         ApiError::new(ApiErrorKind::Conflict, message)
     }
 
-    /// Returns the archive if it may have what the dispatcher has failed to find with this error.
+    /// Returns the archive if `error` means that the dispatcher did not find the task.
     fn archive_for(&self, error: &ApiError) -> Option<&archive::Handle> {
         self.archive.as_ref().filter(|_| error.kind == ApiErrorKind::NotFound)
     }

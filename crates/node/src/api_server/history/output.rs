@@ -12,7 +12,8 @@ use super::{CORRUPT_FILES, History, LOOKUP_TIMEOUT, details_timeout, has_corrupt
 /// The time after which the archive is read although the node may still respond. A dead machine takes seconds to time out.
 const NODE_DELAY: Duration = Duration::from_millis(500);
 
-/// The age below which a running attempt is not looked up, in milliseconds. Followers request its output before it has started.
+/// The age below which a running attempt is not looked up, in milliseconds. Clients that follow output request it before the
+/// attempt has started.
 const STARTING_MS: u64 = 2_000;
 
 /// The maximum size of a chunk, in bytes.
@@ -135,7 +136,8 @@ impl History {
     }
 }
 
-/// Prevents a partial upload from passing for the whole output. Returns `None` if the chunk has nothing of the missing rest.
+/// Marks a chunk as incomplete if the upload is shorter than the recorded output. Returns `None` if such a chunk is empty
+/// although bytes were requested.
 fn check_end(chunk: OutputChunk, attempt: &Attempt, bytes_max: u32) -> Option<OutputChunk> {
     let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
     if attempt.usage.as_ref().is_none_or(|usage| usage.output_bytes <= end) {

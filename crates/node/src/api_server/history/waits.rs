@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{History, LOOKUP_TIMEOUT, details_timeout, encoded_bytes, has_corrupt_files, timed};
 
-/// The number of tasks that are read at once. Each may have a large payload and result.
+/// The number of tasks that are read in one batch. Each may have a large payload and result.
 const LOOKUP_TASKS_MAX: usize = 32;
 
 /// The size from which no further archived task is added to a response, in bytes. The dispatcher fills at most half of a frame.
@@ -161,7 +161,8 @@ async fn lookup<T: serde::Serialize>(
     Lookup { found, error: last_error }
 }
 
-/// Adds archived results to a response. The `wanted` tasks that were not looked up are omitted, so that the caller asks again.
+/// Adds archived results to a response. The `wanted` tasks that were not looked up are omitted, so that the caller requests them
+/// again.
 fn merge(
     response: WaitResponse,
     wanted: &[TaskId],

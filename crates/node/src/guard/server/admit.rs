@@ -19,10 +19,10 @@ impl<S> Guard<S>
 where
     S: Serve<Req = ApiRequest, Resp = ApiResponse> + Clone,
 {
-    /// Checks a client's call. Completes its ids, and marks what it creates as the caller's.
+    /// Authorizes a client's call. Expands ID prefixes, and sets the caller as the owner of the objects that the call creates.
     ///
     /// # Errors
-    /// The caller may not make the call, or the task or schedule that it names cannot be found.
+    /// The call is denied, or the task or schedule that it names cannot be found.
     pub(super) async fn admit(
         &self,
         rights: &Rights,
@@ -159,7 +159,7 @@ where
                     grants::check_work(&rights.grants.work, self.who(), &request.kinds)?;
                     grants::check_decisions(|| self.permit(rights), &mut request.ends);
                 }
-                // An open node does not authenticate, so its idea of the caller depends on the route of each request.
+                // An open node does not authenticate, so the caller's identity would vary with the route of each request.
                 let is_open = *self.gate.mode() == Mode::Open;
                 session.principal = if is_open { None } else { owner(&self.connection.caller) };
             }

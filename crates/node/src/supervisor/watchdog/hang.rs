@@ -6,12 +6,12 @@ use lifecycle::Blocked;
 
 use super::Wedge;
 
-/// Time limits for a component that blocks a thread, and for a supervisor whose loop stands still.
+/// The time limits for a component that blocks a thread, and for a stalled supervisor loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// Time after which the node gives up its leadership.
+    /// The time after which the node resigns its leadership.
     pub(crate) give_up: Duration,
-    /// Time after which the process ends.
+    /// The time after which the process is terminated.
     pub(crate) end: Duration,
 }
 
@@ -23,12 +23,12 @@ impl Default for Limits {
     }
 }
 
-/// What the watchdog has seen in one check. Times that decide about an action include only time in which the node could run.
+/// The observations of one watchdog check. Durations that trigger an action include only time in which the node could run.
 #[derive(Debug)]
 pub(super) struct Observation<'a> {
     /// Last activity of the supervisor's loop.
     pub(super) at: &'a str,
-    /// Time since the supervisor's loop last gave a sign of life.
+    /// The time since the last iteration of the supervisor's loop.
     pub(super) silent: Duration,
     /// Time since a stop began, and whether its deadline is over. `None` if the node is not stopping.
     pub(super) stop: Option<(Duration, bool)>,
@@ -36,7 +36,7 @@ pub(super) struct Observation<'a> {
     pub(super) blocked: Option<(Blocked, Duration)>,
 }
 
-/// What the watchdog does after a check.
+/// The watchdog's action after a check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Well,
@@ -72,7 +72,8 @@ mod tests {
 
     const LIMITS: Limits = Limits { give_up: Duration::from_secs(1), end: Duration::from_secs(4) };
 
-    /// In tenths of a second: silence, a stop and whether its time is up, a block and what of it was no pause.
+    /// Returns the decision as text. The arguments, in tenths of a second, are the loop's silence, a stop's duration and whether
+    /// it is overdue, and a block's duration and its unpaused part.
     fn said(silent: u64, stop: Option<(u64, bool)>, blocked: Option<(u64, u64)>) -> String {
         let tenths = |tenths| Duration::from_millis(tenths * 100);
         let block = |(blocked, awake)| {
@@ -108,19 +109,19 @@ mod tests {
         };
         let well = || "well".to_owned();
         let rows = [
-            // silent, stop, blocked: verdict
+            // The columns are `silent`, `stop`, `blocked` and the expected decision.
             (0, None, None, well()),
             (9, None, Some((9, 9)), well()),
             (0, None, Some((10, 10)), runner("give up", 10)),
             (0, None, Some((39, 39)), runner("give up", 39)),
             (0, None, Some((40, 40)), runner("end", 40)),
-            // Paused with everything else: what is told is true, what is held against it is not.
+            // The whole process was paused. The message reports the full duration, but only the unpaused part counts.
             (0, None, Some((55, 5)), well()),
             (0, None, Some((65, 15)), runner("give up", 65)),
             (0, None, Some((95, 40)), runner("end", 95)),
             (10, None, None, node("give up", 10)),
             (40, None, None, node("end", 40)),
-            // The loop waits for the component, or stands in line behind it.
+            // The loop is waiting for the component, or is queued behind it.
             (40, None, Some((12, 12)), runner("end", 12)),
             (40, None, Some((5, 5)), node("end", 40)),
             (0, Some((40, false)), None, well()),

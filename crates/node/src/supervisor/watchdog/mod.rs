@@ -1,27 +1,27 @@
-//! The watchdog: an OS thread that notices a component that blocks a thread, an owner loop that no longer turns, and a stop
-//! that takes too long.
+//! The watchdog: an OS thread that detects a component that blocks a thread, a stalled owner loop, and a shutdown that takes too
+//! long.
 //!
-//! `abort` takes effect only at await points, so nothing inside of the runtime can end a component that blocks a thread. The
-//! ZooKeeper client meanwhile keeps the session alive, and no other node can take over. The watchdog therefore runs outside
-//! of the runtime and acts in two steps:
+//! `abort` takes effect only at await points, so nothing inside the runtime can stop a component that blocks a thread. The
+//! ZooKeeper client meanwhile keeps the session alive, and no other node can take over. The watchdog therefore runs outside the
+//! runtime and acts in two steps:
 //!
 //! ```text
-//!  blocked for 1 s   leadership is given up at once: the lease flag goes down, the quorum, if it still turns, deletes
-//!       │            `leader` and leaves the line, so that another node leads without waiting for the session's end
-//!       ├─ it comes back: a warning, and the node is ready again
+//!  blocked for 1 s   the node resigns immediately: the lease flag is cleared, and the quorum, if it still runs, deletes
+//!       │            `leader` and leaves the election, so that another node leads without waiting for the session to expire
+//!       ├─ recovers: a warning is logged, and the node is ready again
 //!       ▼
-//!  blocked for 4 s   the process ends *without* closing the session, which would release fences under effects that may
-//!                    still be alive; so does a stop that has used up its deadline
+//!  blocked for 4 s   the process exits *without* closing the session, which would release the fences of work that may
+//!                    still be running; the same applies to a shutdown that has exceeded its deadline
 //! ```
 //!
 //! **Invariant** both limits count only time in which the node could run ([`starvation`]). A node that lacks CPU time loses its
 //! leases by the real clock, and the watchdog only reports it. The deadline of a stop is not extended by starvation.
 //!
-//! The client's own threads are not watched. By that client's design they spin while ZooKeeper cannot be reached. The node's
-//! authority then ends with its lease, the session by a timer of our own, and the tasks go on.
+//! The ZooKeeper client's threads are not watched, because they spin by design while ZooKeeper is unreachable. The node's
+//! authority then expires with its lease, a local timer expires the session, and tasks continue.
 //!
-//! **Invariant** the watchdog's thread takes no lock that is held while other code runs: if that code blocked, the watchdog
-//! would too.
+//! **Invariant** the watchdog's thread takes no lock that is held while other code runs: if that code blocked, the watchdog would
+//! too.
 
 mod hang;
 mod pauses;
@@ -59,15 +59,16 @@ const PAUSED_FROM: Duration = Duration::from_millis(250);
 /// The silence from which the supervisor's loop is late: two of its ticks.
 const LOOP_LATE_FROM: Duration = super::TICK.saturating_mul(2);
 
-/// Interval at which the policy hears that the node does not hang. Watchdogs of service managers wait for several seconds.
+/// The interval at which the policy is notified that the node is not hung. The watchdogs of service managers wait several
+/// seconds.
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Part of a stop's deadline, in percent, after which the watchdog ends the process. The rest is for the process to exit.
+/// The share of the stop deadline, in percent, after which the watchdog terminates the process. The rest is left for exiting.
 const STOP_BY: u32 = 98;
 
 #[derive(Debug)]
 struct State {
-    /// Time at which the supervisor's loop last gave a sign of life.
+    /// The time of the last iteration of the supervisor's loop.
     turned: Instant,
     /// Last activity of the supervisor's loop.
     at: String,
@@ -76,11 +77,11 @@ struct State {
     starvation: Starvation,
     /// Start of the node's stop, and its time limit. `None` if the node is not stopping.
     stop: Option<(Instant, Duration)>,
-    /// The lease of this node's leadership. When anything hangs, the watchdog ends it before all else.
+    /// The lease of this node's leadership. On a hang, the watchdog invalidates it first.
     lease: Option<LeaseFlag>,
-    /// Handle through which the watchdog gives up the leadership and leaves the election.
+    /// The handle through which the watchdog resigns the leadership and leaves the election.
     quorum: Option<quorum::Handle>,
-    /// Reason why the watchdog has given up the leadership. `None` once nothing hangs any more.
+    /// The reason why the watchdog has resigned the leadership. `None` once nothing is hung.
     hang: Option<Wedge>,
     done: bool,
 }
@@ -97,7 +98,7 @@ struct Inner {
 pub(crate) struct WatchdogHandle(Arc<Inner>);
 
 impl WatchdogHandle {
-    /// Tells the watchdog that the supervisor's loop is alive and waits for its next event, and what the node is doing.
+    /// Reports that the supervisor's loop is alive and waiting for its next event. `at` describes the node's current activity.
     pub(crate) fn turned(&self, at: &str) {
         let mut state = self.0.state.lock();
         state.turned = self.0.clock.now();
@@ -107,7 +108,7 @@ impl WatchdogHandle {
         }
     }
 
-    /// Tells the watchdog that the supervisor's loop is handling an event.
+    /// Reports that the supervisor's loop is handling an event.
     pub(crate) fn woke(&self) {
         self.0.state.lock().is_waiting = false;
     }
@@ -122,7 +123,7 @@ impl WatchdogHandle {
         self.0.state.lock().starvation.since()
     }
 
-    /// Sets the lease of this node's leadership, which the watchdog ends if anything hangs.
+    /// Sets the lease of this node's leadership, which the watchdog invalidates on a hang.
     pub(crate) fn guard(&self, lease: Option<LeaseFlag>) {
         let mut state = self.0.state.lock();
         if let (Some(lease), true) = (&lease, state.hang.is_some()) {
@@ -131,7 +132,7 @@ impl WatchdogHandle {
         state.lease = lease;
     }
 
-    /// Sets the handle through which the watchdog gives up the leadership if anything hangs.
+    /// Sets the handle through which the watchdog resigns the leadership on a hang.
     pub(crate) fn quorum(&self, quorum: quorum::Handle) {
         let mut state = self.0.state.lock();
         if let Some(hang) = &state.hang {
@@ -140,7 +141,7 @@ impl WatchdogHandle {
         state.quorum = Some(quorum);
     }
 
-    /// Tells the watchdog that the node is stopping, and its time limit.
+    /// Reports that the node is stopping, with a time limit of `within`.
     pub(crate) fn stopping(&self, within: Duration) {
         let now = self.0.clock.now();
         let mut state = self.0.state.lock();
@@ -150,13 +151,13 @@ impl WatchdogHandle {
         self.0.changed.notify_all();
     }
 
-    /// Returns the reason why the watchdog has given up the leadership. `None` if nothing hangs.
+    /// Returns the reason why the watchdog has resigned the leadership. `None` if nothing is hung.
     pub(crate) fn hang(&self) -> Option<Wedge> {
         self.0.state.lock().hang.clone()
     }
 }
 
-/// Thread that notices when the node hangs, and acts on it. Dropping the value ends the thread.
+/// The thread that detects and handles hangs. Dropping the value stops the thread.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     inner: Arc<Inner>,
@@ -164,8 +165,8 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the watchdog. If the node hangs for too long, the watchdog calls `on_hang` once. If the process goes on after that,
-    /// a component that works again is treated as healthy.
+    /// Starts the watchdog. If the node hangs for too long, the watchdog calls `on_hang` once. If the process continues after
+    /// that, a component that recovers is treated as healthy.
     ///
     /// # Errors
     /// The operating system cannot start a thread.
@@ -205,7 +206,8 @@ impl Drop for Watchdog {
         self.inner.state.lock().done = true;
         self.inner.changed.notify_all();
         if let Some(thread) = self.thread.take() {
-            // Bounded: the thread waits on the condition variable, or is inside of `abandon`, which ends the process.
+            // The wait is bounded: the thread is waiting on the condition variable, or is in `abandon`, which terminates the
+            // process.
             drop(thread.join());
         }
     }
@@ -256,13 +258,13 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
             blocked: blocked.max_by_key(|(_, awake)| *awake),
         };
         let action = decide(&look, &limits);
-        // A node that hangs for a moment may still recover.
+        // A node that is only briefly hung may still recover, so it is reported as alive.
         let tell_alive = !matches!(action, Action::End(_)) && now >= alive_at;
         match action {
             Action::Well => well_again(&mut state),
             Action::GiveUp(hang) => give_up(&mut state, hang, &limits),
-            // The policy was called and let the process go on. The blocked component may recover, and the node may lead
-            // again then.
+            // The policy was called and let the process continue. The blocked component may still recover, and the node may then
+            // lead again.
             Action::End(_) if told => {}
             Action::End(wedge) => {
                 told = true;
@@ -283,7 +285,7 @@ fn watch(inner: &Inner, limits: Limits, mut meter: Meter, stalls: &StallDetector
     }
 }
 
-/// Gives up this node's leadership at once, so that another node can lead.
+/// Resigns this node's leadership immediately, so that another node can lead.
 fn give_up(state: &mut State, hang: Wedge, limits: &Limits) {
     if let Some(known) = &mut state.hang {
         *known = hang;

@@ -56,7 +56,7 @@ fn a_late_stop_is_noticed_at_its_deadline_although_the_loop_turns() {
     handle.stopping(Duration::from_millis(350));
     handle.turned("draining the runner");
     let Wedge::Stop { at, took } = told.recv_timeout(SOON).unwrap() else { panic!("it is a stop") };
-    // Not at the next look, which would come after the deadline; the rest is this machine's.
+    // The watchdog fires at the deadline, not at its next regular check. The margin allows for scheduling delays.
     assert!(at == "draining the runner" && took < Duration::from_millis(350 + 100), "{took:?}");
 }
 
@@ -73,7 +73,7 @@ fn a_blocked_component_costs_the_lease_first_and_then_the_process_and_is_named()
         handle.turned("running");
         std::thread::sleep(Duration::from_millis(5));
     }
-    // A term that comes now is not led either.
+    // The lease of a term that begins during the hang is invalidated too.
     handle.guard(Some(later.clone()));
     assert!(told.try_recv().is_err() && !later.holds());
     let hang = handle.hang().unwrap().to_string();
@@ -134,7 +134,7 @@ fn what_comes_back_in_time_is_forgiven() {
     thread.join().unwrap();
 }
 
-/// An hour passes before two of the watchdog's looks at the clock, one after the other: wherever its thread is then.
+/// A clock that jumps by an hour before each of two consecutive reads by the watchdog, wherever its thread is at that point.
 #[derive(Debug, Default)]
 struct Leaps(AtomicU64);
 
@@ -187,7 +187,7 @@ fn a_last_rung_that_lets_the_node_go_on_is_told_once_and_what_comes_back_then_is
     thread.join().unwrap();
 }
 
-/// Counts the watchdog's looks, and goes twice as fast for them.
+/// A clock that counts the watchdog's reads, and advances by an extra check interval on each, so that it runs twice as fast.
 #[derive(Debug, Default)]
 struct Fast(AtomicU64);
 
@@ -203,7 +203,7 @@ impl Clock for Fast {
     }
 }
 
-/// Counts signs of life and hangs.
+/// Counts the calls to `alive` and `abandon`.
 #[derive(Debug, Default)]
 struct Count {
     alive: AtomicU64,
@@ -240,7 +240,7 @@ fn a_node_that_hangs_gives_no_sign_of_life() {
     assert_eq!(policy.hangs.load(Ordering::SeqCst), 0);
     wait(&|| policy.hangs.load(Ordering::SeqCst) == 1);
     let (alive, looks) = (policy.alive.load(Ordering::SeqCst), clock.0.load(Ordering::SeqCst));
-    // Several times the interval.
+    // Wait for several times the interval between calls to `alive`.
     wait(&|| clock.0.load(Ordering::SeqCst) > looks + 20);
     assert_eq!(policy.alive.load(Ordering::SeqCst), alive);
 }

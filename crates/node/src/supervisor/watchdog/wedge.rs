@@ -1,4 +1,4 @@
-//! The reason of a hang, and the policy that handles it.
+//! The cause of a hang, and the policy that handles it.
 
 use std::fmt::{self, Debug};
 use std::time::Duration;
