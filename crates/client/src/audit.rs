@@ -1,4 +1,4 @@
-//! The audit log: who changed what, and who was refused.
+//! Queries the audit log, which records changes and denied requests.
 
 use proto::audit::{AuditFilter, AuditPage};
 

@@ -1,4 +1,4 @@
-//! The feed of changes, and orders for all tasks that match a filter.
+//! The change feed, and bulk operations on all tasks that match a filter.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::jobs::release_for_filter;
 use super::{CallError, Client, Repeat, TimeLimits};
 use crate::rpc;
 
-/// Time that a bulk order may take. The leader cancels tens of thousands of tasks in a second.
+/// The timeout of a bulk operation. The leader cancels tens of thousands of tasks per second.
 pub(crate) const BULK_WITHIN: Duration = Duration::from_secs(60);
 
 impl Client {

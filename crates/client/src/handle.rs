@@ -1,4 +1,4 @@
-//! Handle of a submitted task: wait for it, read its output, cancel it.
+//! Submits tasks, and provides a handle to wait for a task, read its output or cancel it.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use tokio::time::Instant;
 use super::submit::too_few;
 use super::{CALL_DEADLINE, CallError, Client, Task};
 
-/// Upper bound on the time that one call waits for news of a task. After it, the client calls again.
+/// The maximum duration of one long poll for a task's changes.
 const POLL: Duration = Duration::from_secs(10);
-/// Time without any answer after which waiting for a task fails. Long enough for several failovers.
+/// The time without any response after which waiting for a task fails. It allows for several failovers.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Delays before the next call if no node has responded. A program may wait for many tasks, each with calls of its own.
+/// The delays before the next call if no node responded. An application may wait for many tasks, each with its own calls.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
-/// Amount of output that one call asks for, in bytes.
+/// The amount of output that one call requests, in bytes.
 const CHUNK_BYTES: u32 = 256 * 1024;
-/// Largest output that can be read as a whole, in bytes.
+/// The maximum size of output that can be read in full, in bytes.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The error returned when submitting a task fails.
@@ -61,7 +61,7 @@ pub enum ResultError {
         #[source]
         source: serde_json::Error,
     },
-    /// The output is too large to read at once. Read it in chunks with [`Client::output`].
+    /// The output is too large to read in full. Read it in chunks with [`Client::output`].
     #[error("the output of task {id} exceeds {OUTPUT_BYTES_MAX} bytes")]
     TooLong {
         /// The ID of the task.
@@ -108,7 +108,7 @@ impl Client {
         self.handle(answer)
     }
 
-    /// Submits several tasks at once, which is much faster than submitting them individually.
+    /// Submits a batch of tasks, which is much faster than submitting them individually.
     ///
     /// Each task is accepted or rejected independently. A task must come after any tasks in the batch that it depends on. The
     /// longest [`Task::submit_within`] applies to the whole batch.
@@ -151,7 +151,7 @@ impl Client {
     }
 }
 
-/// Converts a failed call into the error of a submission. If only the answer was lost, the task may have been accepted.
+/// Converts a failed call into a submission error. If only the response was lost, the task may have been accepted.
 fn asked(error: CallError) -> SubmitError {
     match error {
         CallError::NoAnswer { .. } => {

@@ -72,7 +72,7 @@ impl JobCalls for Client {
     }
 
     async fn signal(&self, id: &str, signal: Signal) -> Result<SignalReceipt, CallError> {
-        // A repetition could approve the next gate with this name.
+        // A resent signal could approve the next gate with this name.
         self.call_since("0.4.0", TimeLimits::short(), Repeat::No, rpc!(signal(id.to_owned(), signal))).await
     }
 

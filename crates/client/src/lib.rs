@@ -1,4 +1,4 @@
-//! Client of a cluster, through any of its nodes. The command line and programs that embed taskd use it.
+//! A client that accesses a cluster through any of its nodes. The CLI and applications that embed taskd use it.
 //!
 //! `crates/taskd/src/client.rs` documents retries and cancel safety, and lists the items that are public API.
 
@@ -51,15 +51,15 @@ use crate::net::own_node::own_node;
 use crate::net::unix::WithSockets;
 use crate::net::{ConnectError, Identity, Peers, SharedNetwork, Tcp, parse_client_address};
 
-/// Timeout of connecting to one address. After it, the client tries the next address.
+/// The timeout for connecting to one address, after which the client tries the next.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 /// Delays between attempts to connect, and between repetitions of a request.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));
 /// The default timeout for a call.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Upper bound on the time that a call tries to connect to a node. Short, because callers can simply try again.
+/// The maximum time that a call spends connecting to a node. It is short, because callers can simply retry.
 const REACH_WITHIN: Duration = Duration::from_millis(1_500);
-/// Timeout of one node's answer. After it, the client asks another node.
+/// The timeout for one node's response, after which the client tries another node.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// Lower bound on the timeout of an attempt that is shortened to meet a target time. A working node responds well within it.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
@@ -324,8 +324,8 @@ impl Client {
         self.call(TimeLimits::short(), Repeat::Yes, rpc!(set_priority(node, priority))).await
     }
 
-    /// Sends a request to any node that can be reached. If the answer is lost and `repeat` permits it, sends the request again
-    /// until the time limits are reached.
+    /// Sends a request to any reachable node. If the response is lost and `repeat` permits it, retries until the time limits are
+    /// reached.
     async fn call<T, F>(
         &self,
         patience: TimeLimits,
@@ -384,14 +384,14 @@ impl Client {
             }
             let sent = Instant::now();
             let mut context = tarpc::context::current();
-            // A call that may be repeated does not wait long for one node, since another may answer.
+            // A repeatable call does not wait long for one node, since another may respond.
             let by = match repeat {
                 Repeat::Yes => patience.attempt_deadline(sent),
                 Repeat::No => patience.deadline,
             };
             context.deadline = by.into_std();
-            // tarpc enforces the deadline only once it has written the request. A request would wait for ever behind a full
-            // socket, or if it was queued just as the connection ended.
+            // tarpc enforces the deadline only after it has written the request. Without this timeout, a request would wait
+            // forever behind a full socket, or if it was queued just as the connection closed.
             let response = tokio::time::timeout_at(by, Box::pin(make.clone()(api, context))).await;
             let response = response.unwrap_or(Err(RpcError::DeadlineExceeded));
             if matches!(&response, Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader) {
@@ -399,7 +399,7 @@ impl Client {
                 self.next_address(turn);
             }
             match response {
-                // "Nothing was done" is true of this attempt, but not of an earlier one whose answer was lost.
+                // This attempt had no effect, but an earlier one whose response was lost may have been executed.
                 Ok(Err(error)) if error.kind == ApiErrorKind::NoLeader && lost_at.is_some() => {
                     return Err(CallError::NoAnswer { address, within: begun.elapsed() });
                 }
@@ -408,8 +408,8 @@ impl Client {
                     tracing::debug!(address, %error, "no response to a request");
                     net::forget_if_silent(&self.peers, proto::hello::Service::Api, &address);
                     self.next_address(turn);
-                    // A node that accepts connections and closes them would otherwise get handshakes without pause. The time
-                    // that the attempt took counts toward the delay, so a timeout is followed by none.
+                    // Back off, or a node that closes every connection would receive handshakes in a tight loop. The duration of
+                    // the attempt counts toward the delay, so a timeout is retried immediately.
                     let retry_at = Instant::now().max(sent + backoff.next_delay());
                     if matches!(repeat, Repeat::No) || retry_at >= patience.deadline {
                         return Err(CallError::NoAnswer { address, within: begun.elapsed() });
@@ -424,7 +424,7 @@ impl Client {
     /// Connects to any of the nodes, starting with the address that worked last. Tries every address once, then all of them again
     /// until `deadline`.
     ///
-    /// Gives up at once if every address has an error that cannot pass by itself, such as another program on the port.
+    /// Fails immediately if every address has a permanent error, such as a different server on the port.
     async fn reach(&self, deadline: Instant) -> Result<Reached, CallError> {
         let mut backoff = backoff();
         let mut known = None;
@@ -446,7 +446,7 @@ impl Client {
                             address: address.clone(),
                             within: CONNECT_DEADLINE,
                         }),
-                        // This attempt was cut short by the deadline; the previous round's errors say more.
+                        // The deadline cut this attempt short, so the previous round's errors are more informative.
                         Some(failures) => return Err(CallError::Unreachable(Unreachable { failures })),
                     },
                 }
@@ -485,7 +485,7 @@ fn backoff() -> Backoff {
     BACKOFF.jittered(Jitter::random())
 }
 
-/// Whether a request may be sent again after its answer was lost.
+/// Whether a request may be resent after its response was lost.
 #[derive(Clone, Copy)]
 enum Repeat {
     Yes,
@@ -495,11 +495,11 @@ enum Repeat {
 /// Time limits of a request, including all attempts.
 #[derive(Clone, Copy)]
 struct TimeLimits {
-    /// Time at which the whole call gives up.
+    /// The deadline of the whole call.
     deadline: Instant,
     /// Time until which the client tries to connect to a node.
     reach_by: Instant,
-    /// Timeout of one node's answer.
+    /// The timeout for one node's response.
     attempt: Duration,
     /// Time by which the request should succeed if any node can serve it. Attempts get shorter as it approaches.
     target: Option<Instant>,
@@ -514,13 +514,13 @@ impl TimeLimits {
         self.deadline.min(now + attempt)
     }
 
-    /// Returns the limits for a request that a node answers at once.
+    /// Returns the limits for a request to which a node responds immediately.
     fn short() -> Self {
         let now = Instant::now();
         Self { deadline: now + CALL_DEADLINE, reach_by: now + REACH_WITHIN, attempt: ATTEMPT, target: None }
     }
 
-    /// Returns the limits for a request that a node answers only when there is news, or after `patience`.
+    /// Returns the limits for a long poll, to which a node responds on a change or after `patience`.
     fn poll(patience: Duration) -> Self {
         let now = Instant::now();
         Self {
@@ -532,7 +532,7 @@ impl TimeLimits {
     }
 }
 
-/// Rounds a duration to milliseconds, for messages.
+/// Truncates a duration to milliseconds, for messages.
 fn round(duration: Duration) -> Duration {
     Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }

@@ -1,4 +1,4 @@
-//! Operators' orders: drained nodes, pauses, quotas, and the end of an upgrade.
+//! Administrative commands: draining nodes, pauses, quotas, and finishing an upgrade.
 
 use proto::NodeId;
 use proto::level::{FinishUpgrade, UpgradeFinished};

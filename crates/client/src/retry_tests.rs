@@ -39,7 +39,7 @@ async fn a_node_that_closes_every_connection_receives_few_requests() {
             assert!(matches!(result, Err(CallError::NoAnswer { .. })), "{result:?}");
         }
     }
-    // Even the shortest possible delays leave room for only eight.
+    // Even the shortest possible delays allow only eight requests.
     assert!((1..=8).contains(&requests.get()), "{} requests", requests.get());
     client.close().await;
 }

@@ -1,4 +1,4 @@
-//! Submissions: split into batches of one call each, and repeated under the same ids until they are answered.
+//! Splits submissions into batches of one call each, and retries them with the same IDs until they have a final result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use tokio::time::Instant;
 use super::workers::release_for;
 use super::{ATTEMPT, CallError, Client, Repeat, TimeLimits, backoff};
 
-/// Timeout of one node's answer to a submission. Longer than for other calls, because ZooKeeper has to write the tasks to disk.
+/// The timeout for one node's response to a submission. It is longer than usual, because ZooKeeper must write the tasks to disk.
 const SUBMIT_ATTEMPT: Duration = Duration::from_secs(10);
 /// Time within which submitted work starts after a fault, if a working leader is possible.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
-/// Upper bound on the tasks of a batch that gets only the shorter timeout of other calls if the client has further addresses. A
-/// node that cannot forward the batch must not use up [`PROGRESS_WITHIN`].
+/// The maximum number of tasks in a batch that uses the shorter, usual timeout if the client has other addresses. A node that
+/// cannot forward the batch must not use up [`PROGRESS_WITHIN`].
 const SMALL_BATCH_TASKS_MAX: usize = 16;
-/// Shortest remaining time in which a submission is tried again. With less time, the answer would probably be lost, and the
-/// caller would not know whether the task was queued.
+/// The minimum remaining time for retrying a submission. With less, the response would probably be lost, and the caller would not
+/// know whether the task was queued.
 const SUBMIT_AGAIN_MIN: Duration = Duration::from_millis(100);
 
 impl Client {
@@ -71,7 +71,7 @@ impl Client {
             if open.is_empty() {
                 break;
             }
-            // In order, because a task must exist before another can wait for it.
+            // Send the batches sequentially, because a task must exist before another can depend on it.
             'batches: for batch in batches(&tasks, &open) {
                 let outcome = self
                     .call_since(
@@ -105,7 +105,7 @@ impl Client {
                         }
                         break 'batches;
                     }
-                    // Keeps the ids that were accepted, and retries: a lost answer may come with the next attempt.
+                    // Retain the results so far and retry, because the next attempt may return the lost result.
                     Err(error)
                         if answers.iter().any(Option::is_some)
                             || matches!(error, CallError::NoAnswer { .. })
@@ -151,8 +151,8 @@ fn limits(begun: Instant, deadline: Instant, addresses: usize, tasks: usize) -> 
     }
 }
 
-/// Corrects the ids of tasks for which other tasks wait. Needed if the cluster already had a task with the same idempotency key,
-/// because that task has a different id.
+/// Rewrites dependencies to refer to existing tasks. A task that matched an idempotency key has a different ID than the one that
+/// was submitted.
 pub(super) fn wait_for_known(tasks: &mut [Submission], known: &BTreeMap<TaskId, TaskId>) {
     if known.is_empty() {
         return;
@@ -173,8 +173,8 @@ pub(super) fn too_few() -> ApiError {
     ApiError::new(ApiErrorKind::Internal, "the node did not return a result for every task")
 }
 
-/// Returns the answer for a task that was refused. If the cluster had no leader this time, but an earlier attempt has an unknown
-/// outcome, the outcome stays unknown.
+/// Returns the result for a rejected task. If the cluster had no leader this time, but an earlier attempt has an unknown outcome,
+/// the outcome stays unknown.
 fn refused(before: Option<Submitted>, error: ApiError) -> Submitted {
     match before {
         Some(Submitted::Refused(before))
@@ -186,7 +186,7 @@ fn refused(before: Option<Submitted>, error: ApiError) -> Submitted {
     }
 }
 
-/// True if the answer for a task is final, so that the task need not be submitted again.
+/// Returns true if a task's result is final, so that the task need not be resubmitted.
 fn is_settled(answer: Option<&Submitted>) -> bool {
     match answer {
         None => false,

@@ -8,7 +8,7 @@ use proto::vip::{Applied, ConfigEntry, ConfigText, ServiceName, VipOrder, VipPag
 use super::{CallError, Client, Repeat, TimeLimits};
 use crate::rpc;
 
-/// Time that a cluster may need for its next leader, in addition to that for an answer.
+/// The time allowed for a leader election, in addition to the usual call timeout.
 const FAILOVER: Duration = Duration::from_secs(10);
 
 impl Client {

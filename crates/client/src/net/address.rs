@@ -7,7 +7,7 @@ use super::unix::{DEFAULT_SOCKET, PATH_BYTES_MAX, SCHEME};
 /// Checks that `text` has the form `HOST:PORT`.
 ///
 /// # Errors
-/// Says what is wrong, with a valid example.
+/// The message describes the problem and gives a valid example.
 pub fn parse_address(text: &str) -> Result<&str, String> {
     let wrong =
         |what: &str| Err(format!("{text:?} {what}: use HOST:PORT, for example 127.0.0.1:{DEFAULT_PORT}"));
@@ -22,10 +22,10 @@ pub fn parse_address(text: &str) -> Result<&str, String> {
     }
 }
 
-/// Checks that `text` has the form `HOST:PORT`, or `unix:PATH` for a node's Unix socket. Clients take both, nodes only the first.
+/// Checks that `text` has the form `HOST:PORT`, or `unix:PATH` for a node's Unix socket. Only clients accept the second form.
 ///
 /// # Errors
-/// Says what is wrong, with a valid example.
+/// The message describes the problem and gives a valid example.
 pub(crate) fn parse_client_address(text: &str) -> Result<&str, String> {
     match text.strip_prefix(SCHEME) {
         Some("") => {

@@ -1,4 +1,4 @@
-//! What becomes of an accepted connection until its first request.
+//! Handles an accepted connection up to its first request: protocol detection, TLS and admission.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,40 +13,40 @@ use super::handshake::{DEADLINE, HELLO_BYTES_MAX, Rejection, SLOW_PEER_MAX, rece
 use super::places::{Full, Party, Places};
 use super::{Duplex, Identity, Origin, Peer, Wire};
 
-/// An accepted connection whose peer has introduced itself.
+/// An accepted connection that has completed the handshake.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Service of this node that the peer asks for.
+    /// The service that the peer requested.
     pub service: Service,
-    /// The process at the other end, as it introduced itself.
+    /// The identity that the peer claimed in its handshake.
     pub peer: Peer,
-    /// Where the connection comes from, by the kernel's word and not the peer's.
+    /// The origin of the connection, as reported by the kernel.
     pub origin: Origin,
-    /// Certificate that the peer has proved to be its own. `None` if the connection is not encrypted.
+    /// The peer's verified certificate. `None` if the connection is not encrypted.
     pub certificate: Option<Certificate>,
     /// The connection, ready for requests.
     pub wire: Wire,
-    /// Counts the connection against [`Limits::connections_max`](super::Limits::connections_max) until it is dropped. Keep it for as
-    /// long as the connection.
+    /// Counts the connection against [`Limits::connections_max`](super::Limits::connections_max). Hold it for the lifetime of the
+    /// connection.
     pub permit: OwnedSemaphorePermit,
 }
 
-/// A connection whose peer has spoken first.
+/// An accepted connection whose protocol is known.
 #[derive(Debug)]
 pub enum Arrival {
-    /// A peer that has introduced itself.
+    /// An RPC connection that has completed the handshake.
     Rpc(Box<Incoming>),
-    /// A client that speaks HTTP.
+    /// An HTTP connection.
     Http(Unread),
 }
 
-/// A connection that was accepted, and whose first request is still to be read.
+/// An accepted connection whose first request has not been read yet.
 pub struct Unread {
     /// The connection.
     pub stream: Box<dyn Duplex>,
-    /// Where the connection comes from, by the kernel's word.
+    /// The origin of the connection, as reported by the kernel.
     pub origin: Origin,
-    /// Counts the connection against the limits of its listener until it is dropped. Keep it for as long as the connection.
+    /// Counts the connection against the limits of its listener. Hold it for the lifetime of the connection.
     pub permit: OwnedSemaphorePermit,
 }
 
@@ -56,26 +56,26 @@ impl fmt::Debug for Unread {
     }
 }
 
-/// Somebody who has introduced itself, and is not answered yet.
+/// A peer whose handshake awaits the admission check.
 #[derive(Clone, Copy, Debug)]
 pub struct Visitor<'a> {
-    /// Where the connection comes from.
+    /// The origin of the connection.
     pub origin: Origin,
-    /// Certificate that the visitor has proved to be its own. `None` if the connection is not encrypted.
+    /// The peer's verified certificate. `None` if the connection is not encrypted.
     pub certificate: Option<&'a Certificate>,
-    /// The node that the visitor says it is.
+    /// The node ID that the peer claims.
     pub node: Option<&'a NodeId>,
 }
 
-/// Decides about a visitor. The error is what the visitor is told.
+/// Decides whether to admit a peer. The error message is sent to the peer.
 pub type Admission = Arc<dyn Fn(&Visitor<'_>) -> Result<(), String> + Send + Sync>;
 
-/// Encryption of a listener, and who may come in.
+/// The TLS configuration and admission check of a listener.
 #[derive(Clone)]
 pub struct Door {
-    /// The certificates in use. Without any, encrypted connections are refused.
+    /// The current certificates. Without any, TLS connections are rejected.
     pub tls: Tls,
-    /// Decides about each visitor.
+    /// The admission check for each peer.
     pub admits: Admission,
 }
 
@@ -85,7 +85,7 @@ impl fmt::Debug for Door {
     }
 }
 
-/// The other end of an accepted connection.
+/// The peer of an accepted connection.
 #[derive(Clone, Copy)]
 pub(super) struct Caller {
     /// `None` for a Unix socket.
@@ -106,7 +106,7 @@ impl fmt::Display for Caller {
     }
 }
 
-/// What a listener needs to receive one connection.
+/// The listener's state that the handshake of one connection needs.
 #[derive(Debug)]
 pub(super) struct Hall {
     pub(super) identity: Identity,
@@ -116,8 +116,8 @@ pub(super) struct Hall {
 }
 
 impl Hall {
-    /// Reads the first message of a connection, encrypted or not, and answers it. A text through `told_to_leave` ends the connection
-    /// and is its answer.
+    /// Reads the first message of a plaintext or TLS connection and responds to it. A message on `told_to_leave` rejects the
+    /// connection with that reason.
     pub(super) async fn receive(
         self,
         stream: Box<dyn Duplex>,

@@ -42,7 +42,7 @@ pub struct Budget {
 #[derive(Debug, Default)]
 pub struct Reservation(Option<[OwnedSemaphorePermit; 2]>);
 
-/// Error for a large request that the node had no capacity for.
+/// The error returned when the node has no capacity for a large request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the request was not executed because this node is busy with other large requests: retry later or use \
@@ -96,13 +96,13 @@ impl Budget {
         })
     }
 
-    /// Runs `parse` and returns its result with the reservation: on a blocking thread for a large request, otherwise in place.
+    /// Runs `parse` and returns its result with the reservation: on a blocking thread for a large request, otherwise inline.
     ///
     /// # Errors
     /// No parser thread became available in time, or the runtime is shutting down.
     ///
     /// # Cancel safety
-    /// A parse that has started runs to its end, and holds the reservation until its result is dropped.
+    /// A parse that has started runs to completion, and holds the reservation until its result is dropped.
     pub async fn parse<T: Send + 'static>(
         &self,
         reservation: Reservation,

@@ -35,14 +35,14 @@ pub(super) fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     decode(frame)
 }
 
-/// Longest time limit that a request may carry.
+/// The maximum time limit that a request may carry.
 const DEADLINE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Refuses a request with an absurdly long time limit. tarpc adds the limit to the present time while it decodes the request,
-/// which panics on overflow. Without this check, a single message from any peer could end the daemon.
+/// Rejects a request with an excessive time limit. tarpc adds the limit to the current time while it decodes the request, which
+/// panics on overflow. Without this check, a single message from any peer could crash the daemon.
 ///
-/// Reads a request only up to its context, which comes first, and nothing of other frames: batches are large. The real decoder
-/// refuses a second context, and a frame with anything beside the request.
+/// Because batches are large, this reads a request only up to its context, which comes first, and skips other frames. The real
+/// decoder rejects a second context, and a frame that contains anything besides the request.
 fn check_deadline(frame: &[u8]) -> io::Result<()> {
     let mut seen = None;
     let read = read_with(frame, Head { seen: &mut seen });
@@ -163,7 +163,7 @@ pub(super) fn encode<T: Serialize>(item: &T) -> io::Result<Bytes> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
-/// Upper bound on the depth of lists and maps in a message. Each level takes space on the stack, even in fields that nobody reads.
+/// The maximum nesting depth of lists and maps in a message. Each level uses stack space, even in ignored fields.
 const DEPTH_MAX: usize = 128;
 
 /// Decodes one message.
@@ -231,7 +231,7 @@ mod tests {
         }))
         .unwrap();
         assert!(check_deadline(&positional).is_err(), "the positional form of a duration is no way around");
-        // In another order, and by number instead of name.
+        // The check also applies if the fields are reordered, or identified by number.
         let encoded = |far: serde_json::Value| encode(&far).unwrap();
         let context = serde_json::json!({ "deadline": { "secs": u64::MAX, "nanos": 0 } });
         let late = serde_json::json!({ "Request": { "a": [1, { "b": 2 }], "context": context } });

@@ -13,34 +13,34 @@ use tokio::time::Instant;
 
 use super::{Acceptor, Duplex, Network, SharedNetwork};
 
-/// Time for the encryption of a connection that may do without it. A node without TLS closes the connection immediately, so this
-/// must leave time for a slow one.
+/// The TLS handshake timeout after which an optionally encrypted connection falls back to plaintext. A node without TLS closes
+/// the connection immediately, so the timeout only affects slow nodes and must be generous.
 const FALL_BACK_AFTER: Duration = Duration::from_secs(3);
 
-/// Upper bound on the addresses of which is remembered why they were not encrypted.
+/// The maximum number of addresses for which the reason of a fallback to plaintext is retained.
 const PLAIN_MAX: usize = 1_024;
 
-/// Encryption of the connections that a process opens.
+/// The encryption policy for outgoing connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialing {
     /// Nothing is encrypted.
     #[default]
     Plain,
-    /// Connections are encrypted if the other end can do it. [`Encrypted::unencrypted`] names those that cannot.
+    /// Connections are encrypted if the peer supports it. [`Encrypted::unencrypted`] lists the peers that do not.
     Preferred,
     /// Connections are encrypted, or fail.
     Required,
-    /// Like [`Required`](Self::Required), but for connections to loopback addresses, at both ends of which the kernel knows the user.
+    /// Like [`Required`](Self::Required), except for loopback connections, where the kernel identifies both users.
     Elsewhere,
 }
 
-/// A network that encrypts the connections it opens. Clones share what is set.
+/// A network that encrypts outgoing connections. Clones share their settings.
 #[derive(Clone, Debug)]
 pub struct Encrypted {
     network: SharedNetwork,
     tls: Tls,
     dialing: watch::Sender<Dialing>,
-    /// Why the last connection to an address was not encrypted.
+    /// The addresses whose last connection fell back to plaintext.
     plain: Arc<Mutex<BTreeMap<String, Unencrypted>>>,
 }
 
@@ -57,18 +57,18 @@ impl Encrypted {
         Self { network, tls, dialing: watch::Sender::new(dialing), plain: Arc::default() }
     }
 
-    /// Changes how further connections are opened.
+    /// Sets the policy for future connections.
     pub fn set(&self, dialing: Dialing) {
         self.dialing.send_replace(dialing);
         self.plain().clear();
     }
 
-    /// Returns the addresses to which the last connection was not encrypted although that was preferred, with the reasons.
+    /// Returns the addresses whose last connection fell back to plaintext, with the reasons.
     pub fn unencrypted(&self) -> BTreeMap<String, String> {
         self.plain().iter().map(|(address, plain)| (address.clone(), plain.why.clone())).collect()
     }
 
-    /// Returns those of these addresses whose last attempt is longer ago than `age`.
+    /// Returns the addresses whose last fallback to plaintext was at least `age` ago.
     pub fn unencrypted_since(&self, age: Duration) -> Vec<String> {
         let plain = self.plain();
         let old = plain.iter().filter(|(_, plain)| plain.at.elapsed() >= age);
@@ -123,10 +123,10 @@ pub fn is_loopback(address: &str) -> bool {
     host == "localhost" || number.is_ok_and(|number| number.is_loopback())
 }
 
-/// Reason why a connection could not be encrypted whose other end did not understand the attempt.
+/// The error message for a peer that did not understand the TLS handshake.
 const SPEAKS_NO_TLS: &str = "the peer does not accept TLS at this address";
 
-/// Puts the cause of a failed encryption into words.
+/// Replaces a TLS handshake error with a readable message.
 fn explained(error: io::Error) -> io::Error {
     let why = tls::objection(&error).unwrap_or_else(|| SPEAKS_NO_TLS.to_owned());
     io::Error::new(error.kind(), why)

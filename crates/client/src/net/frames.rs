@@ -6,7 +6,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use proto::FRAME_BYTES_MAX;
 use tokio_util::codec::{Decoder, Encoder};
 
-/// Bytes that may be reserved for the rest of a frame, however little of it was received.
+/// The number of bytes that may always be reserved for the rest of a frame, however little of it has arrived.
 const RESERVED_BYTES_MIN: usize = 8 * 1024;
 
 /// Codec for frames of up to [`FRAME_BYTES_MAX`]. Memory for an incomplete frame grows with the bytes received. The codec of

@@ -19,7 +19,7 @@ use super::{VERSION, Wire};
 /// Time within which a peer has to send its first message.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Time for which a slow peer may take to complete a TLS handshake, or to send anything after a request. Giving up earlier would
+/// The time that a slow peer may take to complete a TLS handshake, or to send anything after a request. A shorter timeout would
 /// waste the work so far and add another handshake to the peer's load.
 pub(super) const SLOW_PEER_MAX: Duration = Duration::from_secs(8);
 
@@ -34,7 +34,7 @@ pub struct Identity {
     cluster: Arc<OnceLock<ClusterId>>,
 }
 
-/// Error for a process that already belongs to a different cluster.
+/// The error returned when the process already belongs to a different cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot join cluster {theirs}: this process already belongs to cluster {ours}")]
 pub struct IdentityConflict {
@@ -97,32 +97,33 @@ pub struct Peer {
     pub version: String,
 }
 
-/// Reasons why an incoming connection was closed before it was ready for requests.
+/// The reason why an incoming connection did not complete the handshake.
 #[derive(Debug)]
 pub(super) enum Rejection {
     /// The peer closed the connection without sending anything, as health checks and port scans do.
     Silent,
-    /// The peer does not speak taskd's protocol.
+    /// The peer does not use the taskd protocol.
     NotTaskd(String),
-    /// The peer speaks HTTP. Its request is still to be read.
+    /// The peer uses HTTP. Its request has not been consumed.
     Http,
-    /// The peer speaks TLS. Its first message is still to be read.
+    /// The peer uses TLS. Its first message has not been consumed.
     Tls,
-    /// The peer speaks taskd's protocol but was refused, for the given reason.
+    /// The peer uses the taskd protocol, but was rejected for the given reason.
     Refused(String),
 }
 
-/// Beginning of the first message on a connection. It is the same in all versions of the protocol.
+/// The start of the first message on a connection, which is the same in all protocol versions.
 #[derive(Deserialize)]
 struct Preamble {
     magic: String,
     protocol: u32,
 }
 
-/// Reads and answers the first message on an incoming connection. An error in `door` is the answer to every peer, whatever else is
-/// wrong with it, so that strangers learn nothing. Calls `admit` for a peer that may be accepted, and returns what that gives it; the
-/// error of `admit` is the peer's answer. Until the peer's message has come, a text through `told_to_leave` ends the connection and is
-/// its answer.
+/// Reads the hello of an incoming connection and responds to it.
+///
+/// An error in `door` takes precedence over all other rejections, so that unauthorized peers learn nothing. For an acceptable
+/// peer, calls `admit` and returns its value, or sends its error to the peer. Until the hello arrives, a message on
+/// `told_to_leave` rejects the connection with that reason.
 pub(super) async fn receive<P>(
     wire: &mut Wire,
     identity: &Identity,
@@ -190,40 +191,40 @@ pub(super) async fn receive<P>(
     }
 }
 
-/// Returns the message that refuses a connection.
+/// Returns the message that rejects a connection.
 fn refusal(reason: String) -> Welcome {
     Welcome::Refused { magic: MAGIC.to_owned(), reason }
 }
 
-/// Returns the bytes that refuse a connection.
+/// Returns the encoded frame that rejects a connection.
 pub(super) fn refusal_bytes(reason: &str) -> io::Result<Vec<u8>> {
     let message = encode(&refusal(reason.to_owned()))?;
     let length = u32::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     Ok([&length.to_be_bytes()[..], &message].concat())
 }
 
-/// Tells the peer why its connection is refused, then closes the connection.
+/// Sends the reason for the rejection to the peer, and closes the connection.
 pub(super) async fn refuse(wire: &mut Wire, reason: String) -> Rejection {
-    // The peer may have gone without reading the reason.
+    // The peer may have disconnected without reading the reason.
     let _ = send(wire, &refusal(reason.clone())).await;
     let _ = tokio::time::timeout(DEADLINE, SinkExt::<Bytes>::close(&mut wire.0)).await;
     Rejection::Refused(reason)
 }
 
-/// Reasons why an outgoing connection failed before it was ready for requests.
+/// The reason why the handshake of an outgoing connection failed.
 #[derive(Debug)]
 pub(super) enum HandshakeError {
-    /// The other side does not speak taskd's protocol.
+    /// The peer does not use the taskd protocol.
     NotTaskd(io::Error),
-    /// The other side closed the connection without a word.
+    /// The peer closed the connection without a response.
     Closed,
-    /// The node refused the connection.
+    /// The node rejected the connection.
     Refused(String),
     /// The node belongs to another cluster.
     Foreign { theirs: ClusterId, ours: ClusterId },
 }
 
-/// Sends the first message on an outgoing connection and reads the answer. Has no timeout of its own.
+/// Sends the hello on an outgoing connection and reads the response. The caller must apply a timeout.
 pub(super) async fn introduce(
     wire: &mut Wire,
     identity: &Identity,
@@ -235,7 +236,7 @@ pub(super) async fn introduce(
         None => HandshakeError::NotTaskd(error),
     };
     match send(wire, &identity.hello(service)).await {
-        // A node that refuses a connection need not wait for the hello. Its reason is still there to be read.
+        // A node may reject a connection without waiting for the hello. Its reason can still be read.
         Err(error) if !is_closed(&error) => return Err(failed(error)),
         _ => {}
     }
@@ -276,12 +277,12 @@ async fn send<T: serde::Serialize>(wire: &mut Wire, message: &T) -> io::Result<(
     tokio::time::timeout(DEADLINE, wire.0.send(frame)).await.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-/// True if the other side has closed the connection.
+/// Returns true if the peer has closed the connection.
 fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
-/// True if a connection begins with a method of HTTP. No hello does: as a length, these letters mean more than a gigabyte.
+/// Returns true if the bytes start with an HTTP method. No hello does, because its length prefix would exceed a gigabyte.
 fn is_http(first: &[u8]) -> bool {
     [&b"GET "[..], b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC"]
         .iter()

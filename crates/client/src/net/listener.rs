@@ -20,25 +20,24 @@ use super::places::{Counts, Full, Party, Places};
 use super::unix::UnixSocket;
 use super::{Acceptor, Duplex, Identity, Lane, SharedNetwork};
 
-/// Pause after the operating system failed to accept a connection. The usual cause, a lack of file descriptors, does not pass at
-/// once.
+/// The pause after `accept` fails. The usual cause, a lack of file descriptors, does not clear immediately.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Shortest time between two log lines about refused connections.
+/// The minimum interval between log lines about rejected connections.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Upper bound on the connections that are told why they are closed before their hello was read. Tokio lets a task accept 128
-/// connections in a row before the tasks run that send these messages.
+/// The maximum number of evicted handshakes that are still sending their rejection. Tokio lets a task accept 128 connections in a
+/// row before the tasks that send these messages run.
 const LEAVING_MAX: usize = 512;
 
-/// Limits of a [`Listener`]. Through a Unix socket, root and the node's own user may take all places, any other user a quarter,
-/// and all other users together three quarters.
+/// The limits of a [`Listener`]. On a Unix socket, root and the node's own user may use all of each limit, any other user a
+/// quarter, and all other users together three quarters.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Upper bound on the number of open connections. Further peers are refused with a message.
+    /// The maximum number of open connections. Further peers are rejected with a message.
     pub connections_max: usize,
-    /// Upper bound on the number of connections whose peer has not introduced itself yet. One more connection closes the oldest
-    /// of these with a message, so that silent peers cannot keep others out.
+    /// The maximum number of pending handshakes. A further connection evicts the oldest one with a message, so that silent peers
+    /// cannot lock others out.
     pub handshakes_max: usize,
 }
 
@@ -57,12 +56,12 @@ pub struct Listener {
     places: Arc<Mutex<Places>>,
     handshakes: JoinSet<Result<Arrival, (Caller, Rejection)>>,
     lane: Lane,
-    /// Whether connections that speak HTTP are accepted.
+    /// Whether HTTP connections are accepted.
     http: bool,
     door: Option<Door>,
-    /// Connections whose peer may not have introduced itself yet, oldest first.
+    /// The handshakes that may still be pending, oldest first.
     begun: VecDeque<Handshake>,
-    /// Connections that are being closed because others needed their place.
+    /// The evicted handshakes that are being closed.
     leaving: VecDeque<AbortHandle>,
     log_limiter: RejectionLog,
 }
@@ -79,11 +78,11 @@ enum Source {
     Unix(UnixSocket),
 }
 
-/// A connection whose peer may not have introduced itself yet.
+/// A handshake that may still be pending.
 struct Handshake {
     party: Party,
     task: AbortHandle,
-    /// Ends the handshake; the message is for the peer.
+    /// Aborts the handshake, and sends the message to the peer.
     leave: oneshot::Sender<String>,
 }
 
@@ -101,11 +100,11 @@ impl Listener {
         Ok(Self::on(Source::Port(network.bind(address).await?), identity, limits))
     }
 
-    /// Listens on a Unix socket at `path`, to which every user of this machine may connect. Creates its directory if that is
-    /// missing, and replaces the socket of a process that has ended. Dropping the listener removes the socket.
+    /// Listens on a Unix socket at `path`, to which every local user may connect. Creates its directory if necessary, and
+    /// replaces a stale socket file. Dropping the listener removes the socket.
     ///
     /// # Errors
-    /// A running process listens there, another kind of file is there, or the path is not permitted.
+    /// Another process is listening at `path`, the path exists and is not a socket, or permission is denied.
     pub async fn bind_unix(path: &Path, identity: Identity, limits: Limits) -> io::Result<Self> {
         Ok(Self::on(Source::Unix(UnixSocket::bind(path).await?), identity, limits))
     }
@@ -144,17 +143,16 @@ impl Listener {
         Self { http: true, ..self }
     }
 
-    /// Accepts encrypted connections on the same port, and asks `door` about every peer.
+    /// Also accepts TLS connections on the same port, and applies the admission check of `door` to every peer.
     #[must_use]
     pub fn behind(self, door: Door) -> Self {
         Self { door: Some(door), ..self }
     }
 
-    /// Returns the next connection whose peer has introduced itself properly. Other connections are logged and closed.
+    /// Returns the next connection that has completed the handshake. Other connections are logged and closed.
     ///
     /// # Cancel safety
-    /// Cancelling the call loses no connection. Dropping the listener closes connections whose peer has not introduced itself
-    /// yet.
+    /// Cancelling the call loses no connection. Dropping the listener closes the connections with a pending handshake.
     pub async fn accept(&mut self) -> Incoming {
         loop {
             if let Arrival::Rpc(incoming) = self.next().await {
@@ -163,11 +161,11 @@ impl Listener {
         }
     }
 
-    /// Returns the next connection whose peer has introduced itself properly or, after [`with_http`](Self::with_http), speaks
-    /// HTTP. Other connections are logged and closed.
+    /// Returns the next connection that has completed the handshake or, after [`with_http`](Self::with_http), uses HTTP. Other
+    /// connections are logged and closed.
     ///
     /// # Cancel safety
-    /// As [`accept`](Self::accept).
+    /// See [`accept`](Self::accept).
     pub async fn next(&mut self) -> Arrival {
         loop {
             tokio::select! {
@@ -214,7 +212,7 @@ impl Listener {
         }
     }
 
-    /// Ends a handshake if there are too many for one more of `party`. The error says that none may be ended for it.
+    /// Evicts a handshake if one more from `party` would exceed a limit. Fails if `party` may not evict any.
     fn make_place(&mut self, party: Party) -> Result<(), Full> {
         self.begun.retain(|handshake| !handshake.task.is_finished());
         let mut taken = Counts::new();
@@ -229,12 +227,12 @@ impl Listener {
         Ok(())
     }
 
-    /// Ends a handshake with a message, unless the hello has just come.
+    /// Rejects a pending handshake with a message, unless its hello has just arrived.
     fn end(&mut self, handshake: Handshake, full: Full) {
-        // If it has ended by itself, nobody receives this.
+        // Sending fails if the handshake has already finished.
         let _ = handshake.leave.send(full.begun());
         self.leaving.retain(|task| !task.is_finished());
-        // The message needs a moment at most, but a peer could refuse to take it.
+        // Sending the message is normally instant, but blocks if the peer does not read.
         if self.leaving.len() >= LEAVING_MAX
             && let Some(stuck) = self.leaving.pop_front()
         {
@@ -261,7 +259,7 @@ impl Source {
     }
 }
 
-/// Limits the number of log lines about refused connections, because any program on the network can cause them.
+/// Limits the rate of log lines about rejected connections, because any host on the network can cause them.
 #[derive(Debug)]
 struct RejectionLog(LogLimiter<Instant>);
 
@@ -288,8 +286,8 @@ impl RejectionLog {
         }
     }
 
-    /// Writes a log line by calling `line`, unless the last line is less than [`LOG_PERIOD`] old. `line` gets the number of lines
-    /// that were left out since then.
+    /// Calls `line` to write a log line, unless the last one is less than [`LOG_PERIOD`] old. `line` receives the number of lines
+    /// suppressed since then.
     fn say(&mut self, line: impl FnOnce(u64)) {
         if let Some(suppressed) = self.0.due(Instant::now()) {
             line(suppressed);

@@ -20,8 +20,7 @@ use super::codec::{decode_frame, encode, read_with};
 use super::frames::{Frames, checked};
 use super::{Budget, Duplex, Incoming, Reservation};
 
-/// Upper bound on the number of requests that one connection serves at the same time. Further requests are refused and can be
-/// sent again.
+/// The maximum number of concurrent requests on one connection. Further requests are rejected and can be retried.
 const REQUESTS_MAX: usize = 1_024;
 
 /// Time within which a frame has to arrive once the node reads it, because it holds a reservation meanwhile.
@@ -31,8 +30,8 @@ const FRAME_WITHIN: Duration = Duration::from_secs(30);
 /// about 600 in each of its 1,000 tasks.
 const VALUES_MAX: usize = 1_000_000;
 
-/// Serves the requests of one connection like [`serve`](super::serve()), and charges the large ones to `caller` until they are
-/// answered. Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
+/// Serves the requests of one connection like [`serve`](super::serve()), and charges large ones to `caller` until they complete.
+/// Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
 pub async fn serve_metered<S>(incoming: Incoming, answers: S, budget: Budget, caller: String)
 where
     S: Serve + Clone,
@@ -88,7 +87,7 @@ impl<R: RequestName> RequestName for Metered<R> {
     }
 }
 
-/// A server that releases a request's reservation once the request is answered or cancelled.
+/// A server that releases a request's reservation once the request completes or is canceled.
 #[derive(Clone)]
 struct Release<S>(S);
 
@@ -116,7 +115,7 @@ impl<R> Transport<R> {
         let (reader, writer) = tokio::io::split(stream);
         let state = (BufReader::new(reader), budget, caller);
         let requests = stream::unfold(state, |(mut reader, budget, caller)| async move {
-            // An error here is the end of the connection.
+            // An error here means that the connection is closed.
             let length = reader.read_u32().await.ok()?;
             Some((receive(&mut reader, length, &budget, &caller).await, (reader, budget, caller)))
         });
@@ -165,7 +164,7 @@ impl<'de> DeserializeSeed<'de> for Count<'_> {
     }
 }
 
-/// Writes visitor methods that accept a scalar.
+/// Generates `Visitor` methods that accept a scalar.
 macro_rules! accept {
     ($($method:ident($($value:ty)?)),*) => {
         $(fn $method<E>(self $(, _: $value)?) -> Result<(), E> {

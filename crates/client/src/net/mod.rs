@@ -1,33 +1,32 @@
 //! Networking: the only module that opens sockets.
 //!
-//! Every connection starts with a [handshake](proto::hello), which tells another program on the port, an incompatible
-//! release and a node of another cluster apart. After it, frames carry tarpc messages as MessagePack with *named* fields.
-//! The module spawns no tasks of its own: the caller of `connect` drives the returned future. [`Peers`] does that for a node
-//! and for [`Client`](crate::Client).
+//! Every connection starts with a [handshake](proto::hello), which detects a different server on the port, an incompatible
+//! release, or a node of another cluster. After it, frames carry tarpc messages as MessagePack with *named* fields. `connect`
+//! spawns no task: its caller drives the returned future. [`Peers`] does that for a node and for [`Client`](crate::Client).
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `address` | syntax of node addresses |
-//! | `socket` | [`Network`], the trait that a simulation implements with its own sockets; the only file that names TCP |
+//! | `address` | The syntax of node addresses |
+//! | `socket` | [`Network`], the trait that a simulation implements with its own sockets; the only file that uses TCP |
 //! | `unix` | Unix sockets, for nodes and for clients |
-//! | `socket_file` | the file of a node's Unix socket: created, replaced, removed |
-//! | `own_node` | the address of this machine's own node |
+//! | `socket_file` | Creates, replaces and removes the file of a node's Unix socket |
+//! | `own_node` | The address of the local node |
 //! | `codec` | MessagePack with named fields |
-//! | `frames` | frames from callers, who may announce more than they send |
-//! | `handshake` | the first frame in each direction |
-//! | `origin` | [`Origin`]: what the kernel knows about the other end of a connection |
+//! | `frames` | Frames from callers, which may announce more than they send |
+//! | `handshake` | The first frame in each direction |
+//! | `origin` | [`Origin`]: the peer of a connection, as reported by the kernel |
 //! | `listener` | [`Listener`]: accepts a bounded number of connections |
-//! | `arrival` | an accepted connection until its first request: encrypted or not, and let in or not |
+//! | `arrival` | Protocol detection, TLS and admission for an accepted connection |
 //! | `encrypted` | [`Encrypted`]: a network whose connections are encrypted |
-//! | `places` | shares the connections among the users of this machine |
-//! | `rewound` | a connection of which some bytes were read already |
-//! | `serve` | serves the requests of one connection |
-//! | `budget` | bounds the memory of large requests across connections |
-//! | `metered` | serves a connection whose large requests count against that budget |
+//! | `places` | Connection limits for each local user |
+//! | `rewound` | Replays the bytes that were already read from a connection |
+//! | `serve` | Serves the requests of one connection |
+//! | `budget` | Bounds the memory of large requests across connections |
+//! | `metered` | Serves a connection whose large requests count against that budget |
 //! | `connect` | [`connect()`] and the typed [`connect_api`], [`connect_runner`], [`connect_leader`] |
 //! | `peers` | [`Peers`]: one lazily reconnected client per address and service |
-//! | `pool` | the connections of one service, and their backoff |
-//! | `traffic` | the idle time and the silence of a pooled connection |
+//! | `pool` | The connections of one service, and their backoff |
+//! | `traffic` | Tracks how long a pooled connection has been idle or unresponsive |
 //! | `lane` | [`Lane`]: lower scheduling priority for handshakes and clients |
 
 mod address;

@@ -1,31 +1,31 @@
-//! Origin of a connection, as the kernel knows it.
+//! The origin of a connection, as reported by the kernel.
 
 use std::net::SocketAddr;
 
-/// Where an accepted connection comes from. All of it is the kernel's word; the peer cannot choose it.
+/// The origin of an accepted connection. All values come from the kernel, so the peer cannot forge them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// A TCP connection. If both ends are on this machine, the kernel can tell whose the other end is: ask for the socket whose
-    /// own address is `remote` and whose peer is `local`. If the node listens on an IPv6 address, IPv4 peers have mapped ones,
-    /// such as `::ffff:127.0.0.1`.
+    /// A TCP connection. For a local peer, the kernel can report its user: query the socket that is bound to `remote` and
+    /// connected to `local`. If the node listens on an IPv6 address, IPv4 peers have mapped addresses, such as
+    /// `::ffff:127.0.0.1`.
     Tcp {
-        /// Address of this end: the one that the peer connected to, never an unspecified one.
+        /// The local address that the peer connected to. It is never a wildcard address.
         local: SocketAddr,
-        /// Address of the other end.
+        /// The peer's address.
         remote: SocketAddr,
-        /// Inode of this end's socket, which tells this connection from a later one between the same addresses.
+        /// The inode of the local socket, which distinguishes this connection from a later one between the same addresses.
         inode: u64,
     },
     /// A connection through this node's Unix socket (`SO_PEERCRED`).
     Unix {
-        /// Effective user id that the peer had when it connected, as this process's user namespace sees it. One that does not
-        /// exist here appears as the overflow id, which is mostly 65534 and also that of `nobody`.
+        /// The peer's effective user ID when it connected, in this process's user namespace. An unmapped user appears as the
+        /// overflow ID, which is usually 65534 and shared with `nobody`.
         user: u32,
         /// Effective group id that the peer had when it connected.
         group: u32,
-        /// Id of the process that connected. `None` if this process's PID namespace does not show it.
+        /// The peer's process ID. `None` if it is not visible in this process's PID namespace.
         process: Option<i32>,
     },
-    /// A connection over a replaced [`Network`](super::Network), for example a simulation, which says nothing about its peers.
+    /// A connection over a custom [`Network`](super::Network), such as a simulation, which does not identify its peers.
     Other,
 }

@@ -19,7 +19,8 @@ use super::{ConnectError, Identity, Lane, Rpc, SharedNetwork};
 /// all nodes connected to each other.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// The same for the services between nodes. It exceeds the interval of their periodic requests, which therefore need no handshake.
+/// The idle timeout for the services between nodes. It exceeds the interval of their periodic requests, so that these need no
+/// handshake.
 pub(super) const NODE_IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// Pool of connections to other nodes. Clones share the connections, and [`close`](Self::close) closes all of them.
@@ -136,8 +137,8 @@ impl Peers {
 
 /// Removes the connections to a service if they have delivered nothing for 8 s since a request. Call this after a timeout.
 ///
-/// A late response does not cost the connection. The kernel detects a broken path, and this function a proxy that accepts data
-/// without forwarding it.
+/// A connection is retained if its responses are merely late. The kernel detects a broken path; this function detects a proxy
+/// that accepts data without forwarding it.
 pub fn forget_if_silent(peers: &Peers, service: Service, address: &str) {
     match service {
         Service::Api => {

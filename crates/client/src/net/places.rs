@@ -1,12 +1,12 @@
-//! Shares a bounded number of connections among the users of this machine, so that none of them can take all.
+//! Divides a bounded number of connection slots among local users, so that no user can take all of them.
 //!
-//! | connections of | may take |
+//! | Peer | Maximum share |
 //! |---|---|
-//! | root, the node's own user, and peers whose user the kernel does not name | all places |
-//! | any other user | a quarter |
-//! | all other users together | three quarters |
+//! | Root, the node's own user, and peers whose user the kernel does not report | All slots |
+//! | Any other user | A quarter |
+//! | All other users together | Three quarters |
 //!
-//! Open connections and handshakes have their own places.
+//! Open connections and pending handshakes have separate slots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +19,14 @@ use super::own_node::OVERFLOW_USER;
 /// Peers whose connections are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Party {
-    /// Root, the node's own user, and everybody whose user the kernel does not name, such as the peers of a port.
+    /// Root, the node's own user, and peers whose user the kernel does not report, such as TCP peers.
     Unlimited,
     /// Any other user of this machine.
     User(u32),
 }
 
 impl Party {
-    /// Returns the party of a peer. The overflow id stands for all users that a user namespace does not know, so it is never that
-    /// of the node's own user.
+    /// Classifies a peer. The overflow ID represents all unmapped users, so it never counts as the node's own user.
     pub(super) fn of(origin: Origin, own_user: u32) -> Self {
         match origin {
             Origin::Unix { user, .. } if user != 0 && (user != own_user || user == OVERFLOW_USER) => {
@@ -41,22 +40,22 @@ impl Party {
 /// Number of connections of each party.
 pub(super) type Counts = BTreeMap<Party, usize>;
 
-/// Bound that one more connection would exceed.
+/// The limit that one more connection would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub(super) enum Full {
-    /// The user has as many connections as a single user may have.
+    /// The user has reached the limit for a single user.
     #[strum(to_string = "{max} for user {user}")]
     User { user: u32, max: usize },
-    /// The users other than root and the node's own have all places that they get together.
+    /// The users other than root and the node's own user have reached their combined limit.
     #[strum(to_string = "{max} for all users other than root and the node's user")]
     Users { max: usize },
-    /// All places are taken.
+    /// All slots are in use.
     #[strum(to_string = "{max} for this node")]
     All { max: usize },
 }
 
 impl Full {
-    /// Returns the bound that one more connection of `party` would exceed, if there are `max` places.
+    /// Checks that one more connection of `party` is within the limits for `max` slots.
     pub(super) fn check(max: usize, taken: &Counts, party: Party) -> Result<(), Self> {
         let quarter = max / 4;
         if let Party::User(user) = party {
@@ -72,8 +71,8 @@ impl Full {
         if taken.values().sum::<usize>() >= max { Err(Self::All { max }) } else { Ok(()) }
     }
 
-    /// Returns the party that has to give up a place for one more connection of `party`: the one that has the most. Root and the
-    /// node's own user never make place for others.
+    /// Returns the party that must release a slot for a new connection of `party`: `party` itself if it is at its own limit,
+    /// otherwise the one with the most slots. Root and the node's own user are never evicted for other users.
     pub(super) fn yielding(self, taken: &Counts, party: Party) -> Option<Party> {
         if matches!(self, Self::User { .. }) {
             return Some(party);
@@ -83,7 +82,7 @@ impl Full {
         most.map(|(party, _)| *party)
     }
 
-    /// Tells the peer why its connection is not opened.
+    /// Returns the message for a peer whose connection is rejected.
     pub(super) fn open(self) -> String {
         match self {
             Self::User { .. } | Self::Users { .. } => {
@@ -95,13 +94,13 @@ impl Full {
         }
     }
 
-    /// Tells the peer why its handshake was ended before its hello was read.
+    /// Returns the message for a peer whose pending handshake is evicted.
     pub(super) fn begun(self) -> String {
         format!("too many pending handshakes (maximum {self}): try again")
     }
 }
 
-/// Places for open connections.
+/// The slots for open connections.
 #[derive(Debug)]
 pub(super) struct Places {
     max: usize,
@@ -114,7 +113,7 @@ impl Places {
         Self { max: max.min(Semaphore::MAX_PERMITS), taken: BTreeMap::new() }
     }
 
-    /// Takes a place, which is free again once the permit is dropped.
+    /// Acquires a slot, which is released when the permit is dropped.
     pub(super) fn take(&mut self, party: Party) -> Result<OwnedSemaphorePermit, Full> {
         let max = self.max;
         let taken = |places: &Semaphore| max - places.available_permits().min(max);

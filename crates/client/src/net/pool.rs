@@ -1,10 +1,10 @@
 //! The connections of one service, at most one per address.
 //!
 //! ```text
-//!  first use ──▶ backoff ──▶ connecting ──▶ connected ──▶ failed, idle, silent or forgotten ──▶ next use
+//!  first use ──▶ backoff ──▶ connecting ──▶ connected ──▶ failed, idle, silent or removed ──▶ next use
 //! ```
 //!
-//! **Invariant:** the timeout of a caller ends neither a handshake nor a connection, so a slow peer causes no additional work.
+//! **Invariant:** a caller's timeout aborts neither a handshake nor a connection, so a slow peer causes no additional work.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -150,7 +150,7 @@ impl<C: Rpc> Pool<C> {
     }
 }
 
-/// Connects, publishes the outcome, and drives the connection until it ends.
+/// Connects, publishes the outcome, and drives the connection until it closes.
 async fn drive<C: Rpc>(
     connecting: impl Future<Output = Result<Connection<C>, ConnectError>>,
     outcome: watch::Sender<Outcome<C>>,
@@ -180,7 +180,7 @@ async fn drive<C: Rpc>(
     outcome.send_replace(None);
     drop(outcome);
     if !has_ended {
-        // Calls in progress hold clones of the client. The connection ends with the last of them.
+        // Calls in progress hold clones of the client. The connection closes when the last one is dropped.
         dispatch.await;
     }
 }

@@ -1,4 +1,4 @@
-//! A connection of which some bytes were read already.
+//! Replays the bytes that were already read from a connection.
 
 use std::io;
 
@@ -13,8 +13,8 @@ pub(super) fn rewound(read: BytesMut, rest: Box<dyn Duplex>) -> Box<dyn Duplex> 
     Box::new(tokio::io::join(io::Cursor::new(read).chain(reader), writer))
 }
 
-/// Waits for the first byte of a connection, and returns it with the connection, which still has it. `None` if the other end has closed
-/// the connection. Has no timeout of its own.
+/// Waits for the first byte of a connection, and returns it without consuming it. The byte is `None` if the peer has closed the
+/// connection. The caller must apply a timeout.
 ///
 /// # Errors
 /// The connection has failed.

@@ -6,12 +6,12 @@ use tarpc::{ClientMessage, RequestName, Response};
 
 use super::{Incoming, MessagePack};
 
-/// Upper bound on the number of requests that one connection of a node serves at the same time. Further requests are refused and
-/// can be sent again. It leaves room for a forwarded long poll from each HTTP connection of that node.
+/// The maximum number of concurrent requests on one connection from a node. Further requests are rejected and can be retried. The
+/// limit allows a forwarded long poll for each HTTP connection of that node.
 pub(super) const NODE_REQUESTS_MAX: usize = 16_384;
 
-/// Serves the requests of one connection until the peer disconnects. All requests run inside of this future and end when it is
-/// dropped, so longer work belongs in separate tasks.
+/// Serves the requests of one connection until the peer disconnects. All requests run within this future and are canceled when it
+/// is dropped, so longer work belongs in separate tasks.
 pub async fn serve<S>(incoming: Incoming, answers: S)
 where
     S: Serve + Clone,

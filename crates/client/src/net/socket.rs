@@ -20,30 +20,30 @@ use super::frames::Frames;
 use super::rewound::rewound;
 use super::{MessagePack, Origin};
 
-/// The times after which the kernel suspects or closes a connection.
+/// The kernel's timeouts for probing and closing a connection.
 #[derive(Clone, Copy, Debug)]
 struct Timeouts {
-    /// Time without traffic after which the kernel starts to check whether the peer is still alive.
+    /// The idle time after which the kernel starts to send keepalive probes.
     idle: Duration,
     /// Time after which the connection fails if the peer's kernel does not acknowledge sent data.
     unacknowledged: Option<Duration>,
 }
 
-/// The caller may be waiting for a long poll, so it has to notice a vanished machine without traffic.
+/// The caller may be waiting in a long poll, so it must detect a dead peer without traffic.
 const OUTGOING: Timeouts =
     Timeouts { idle: Duration::from_secs(5), unacknowledged: Some(Duration::from_secs(8)) };
-/// A node has a mostly idle connection from every other node, so frequent checks would grow with the cluster.
+/// A node has a mostly idle connection from every other node, so the cost of frequent probes would grow with the cluster.
 const INCOMING: Timeouts = Timeouts { idle: Duration::from_secs(120), ..OUTGOING };
 /// The client may stop reading for a while.
 const PATIENT: Timeouts = Timeouts { unacknowledged: None, ..OUTGOING };
-/// Three retransmissions. Later ones are so far apart that a new connection finds a repaired path sooner.
+/// Allows three retransmissions. Later ones are so far apart that a new connection finds a repaired path sooner.
 const URGENT: Timeouts = Timeouts { unacknowledged: Some(Duration::from_millis(1_500)), ..INCOMING };
 
 /// Interval between the attempts to connect while no machine responds. It exceeds the kernel's first retransmission timeout.
 const SYN_INTERVAL: Duration = Duration::from_millis(1_200);
-/// Interval of the kernel's checks whether the peer is still alive.
+/// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of unanswered checks after which the connection fails.
+/// The number of unacknowledged keepalive probes after which the connection fails.
 const KEEPALIVE_RETRIES: u32 = 3;
 
 /// A connected byte stream in both directions, such as a TCP connection.
@@ -56,20 +56,20 @@ pub trait Network: Debug + Send + Sync + 'static {
     /// Listens on `address`. With port 0 the system picks a port.
     fn bind(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>>;
 
-    /// Listens like [`bind`](Self::bind), for clients that may stop reading for a while, as people do. A connection then fails only
-    /// if the other machine has vanished.
+    /// Listens like [`bind`](Self::bind), for clients that may stop reading for a while, such as interactive ones. A connection
+    /// then fails only if the remote machine is unreachable.
     fn bind_patiently(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
         self.bind(address)
     }
 
-    /// Connects to `address` (`HOST:PORT`). Has no timeout of its own.
+    /// Connects to `address` (`HOST:PORT`). The caller must apply a timeout.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 }
 
 /// A [`Network`] that several parts of a process share.
 pub type SharedNetwork = Arc<dyn Network>;
 
-/// A new connection, its remote address, and what the kernel knows about its other end.
+/// A new connection, its remote address, and its origin as reported by the kernel.
 pub type Accepted = (Box<dyn Duplex>, SocketAddr, Origin);
 
 /// A listening port of a [`Network`].
@@ -83,8 +83,8 @@ pub trait Acceptor: Send + 'static {
     /// Returns the listening address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Returns the next connection like [`accept`](Self::accept), and what the kernel knows about its other end. By default that
-    /// is nothing: [`Origin::Other`].
+    /// Returns the next connection like [`accept`](Self::accept), with its origin. The default implementation reports
+    /// [`Origin::Other`].
     ///
     /// # Cancel safety
     /// Cancelling the call loses no connection.
@@ -215,7 +215,7 @@ async fn accept(listener: &TcpListener, timeouts: Timeouts) -> io::Result<Accept
     Ok((Box::new(stream) as Box<dyn Duplex>, remote, origin))
 }
 
-/// Sets socket options, so that small messages are sent immediately, and a vanished machine is noticed even without traffic.
+/// Sets socket options, so that small messages are sent immediately, and a dead peer is detected even without traffic.
 fn tune(stream: &TcpStream, timeouts: Timeouts) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -244,13 +244,13 @@ impl Wire {
         Self(Framed::new(stream, codec))
     }
 
-    /// Returns the connection with everything that was read and not understood.
+    /// Returns the underlying stream, including the bytes that were buffered but not decoded.
     pub(super) fn unread(self) -> Box<dyn Duplex> {
         let parts = self.0.into_parts();
         rewound(parts.read_buf, parts.io)
     }
 
-    /// Makes the connection ready for the requests of a caller, who is not trusted with this node's memory.
+    /// Switches to the codec for a caller's requests, which does not trust the announced frame length when it allocates.
     pub(super) fn requests(self) -> Framed<Box<dyn Duplex>, Frames> {
         self.0.map_codec(|_| Frames)
     }

@@ -1,8 +1,8 @@
-//! The file of a Unix socket: who may create, replace and remove it.
+//! Creates, replaces and removes the file of a Unix socket.
 //!
-//! A daemon that was killed leaves its file behind, at which nobody answers. Whoever starts next replaces it. Between looking
-//! and replacing, another daemon could do the same, and would then listen on a file that is gone. So one process at a time does
-//! this: the one that has locked `PATH.lock`, which exists only for that moment.
+//! A killed daemon leaves a stale socket file, which the next daemon replaces. If two daemons did so concurrently, one could end
+//! up listening on a deleted file. A lock on `PATH.lock` therefore serializes the check and the replacement. The lock file exists
+//! only for that time.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -21,32 +21,31 @@ use tokio::time::Instant;
 /// Connections that may wait to be accepted. The kernel's own limit (`net.core.somaxconn`) may be lower.
 const BACKLOG: i32 = 1_024;
 
-/// Mode of the socket. Everybody may connect; the daemon decides who may do what.
+/// The mode of the socket. Any user may connect, and the daemon authorizes each request.
 const SOCKET_MODE: u32 = 0o666;
 
 /// Mode of the socket's directory, if it is created here.
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// Upper bound on waiting for another process that creates or replaces the same file. It takes that process a moment.
+/// The timeout for acquiring the lock. Other processes hold it only briefly.
 const TURN_WITHIN: Duration = Duration::from_millis(500);
 
-/// Pause between two looks whether that process is done.
+/// The interval between attempts to acquire the lock.
 const TURN_RETRY: Duration = Duration::from_millis(10);
 
-/// The file of a socket that this process has bound. Dropping it removes the file, unless another file has taken its place.
+/// The file of a socket that this process has bound. Dropping it removes the file, unless the file has been replaced.
 #[derive(Debug)]
 pub(super) struct SocketFile {
     path: PathBuf,
-    /// Names the file without opening it. As long as it is held, no other file gets the same inode number.
+    /// An `O_PATH` descriptor, which prevents another file from reusing the inode number.
     handle: File,
 }
 
-/// Listens on a Unix socket at `path`. Creates its directory if that is missing, and replaces the file of a process that has
-/// ended.
+/// Listens on a Unix socket at `path`. Creates its directory if necessary, and replaces a stale socket file.
 ///
 /// # Errors
-/// `AddrInUse`: a running process answers there. `AlreadyExists`: another kind of file is there. The path is not permitted, or
-/// too long.
+/// `AddrInUse` if another process is listening, and `AlreadyExists` if the path is not a socket. Also fails if permission is
+/// denied or the path is too long.
 pub(super) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
     create_directory(path)?;
     let turn = Turn::wait(path).await?;
@@ -73,7 +72,7 @@ pub(super) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)
 }
 
 impl SocketFile {
-    /// Returns a descriptor of the file, which is good for nothing but being closed.
+    /// Returns a duplicate descriptor, which serves only to reserve an entry in the descriptor table.
     pub(super) fn descriptor(&self) -> io::Result<File> {
         self.handle.try_clone()
     }
@@ -81,7 +80,7 @@ impl SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // Nobody replaces the file at this moment, since this process still answers: its listener is dropped later.
+        // No other daemon replaces the file now, because this process is still listening: its listener is dropped later.
         if is_at(&self.handle, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
         {
@@ -90,7 +89,7 @@ impl Drop for SocketFile {
     }
 }
 
-/// True if a process listens at `path`, also if it is too busy to accept the connection.
+/// Returns true if a process listens at `path`, even if it is too busy to accept the connection.
 async fn answers(path: &Path) -> bool {
     match UnixStream::connect(path).await {
         Ok(_) => true,
@@ -103,14 +102,14 @@ fn create_directory(path: &Path) -> io::Result<()> {
         return Ok(());
     };
     match DirBuilder::new().mode(DIRECTORY_MODE).create(directory) {
-        // The process's umask may have taken something away.
+        // The umask may have cleared some bits.
         Ok(()) => set_mode(&handle(directory)?, DIRECTORY_MODE),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Opens a handle of the file at `path` itself, not of what a symbolic link there points to.
+/// Opens an `O_PATH` descriptor for `path` without following a symbolic link.
 fn handle(path: &Path) -> io::Result<File> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
     OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)
@@ -120,7 +119,7 @@ fn set_mode(handle: &File, mode: u32) -> io::Result<()> {
     fs::set_permissions(format!("/proc/self/fd/{}", handle.as_raw_fd()), Permissions::from_mode(mode))
 }
 
-/// True if the file at `path` is the one that `file` has open.
+/// Returns true if `path` refers to the open `file`.
 fn is_at(file: &File, path: &Path) -> bool {
     match (file.metadata(), fs::symlink_metadata(path)) {
         (Ok(ours), Ok(there)) => (ours.dev(), ours.ino()) == (there.dev(), there.ino()),
@@ -128,7 +127,7 @@ fn is_at(file: &File, path: &Path) -> bool {
     }
 }
 
-/// The right to create and replace the file of a socket, which one process has at a time. Its own file is removed with it.
+/// The exclusive lock for creating or replacing a socket file. Dropping it removes the lock file.
 struct Turn {
     path: PathBuf,
     _lock: File,
@@ -146,7 +145,7 @@ impl Turn {
             let lock = options.open(&path)?;
             match lock.try_lock() {
                 Ok(()) if is_at(&lock, &path) => return Ok(Self { path, _lock: lock }),
-                // The process that had it before has removed it.
+                // The lock is held, or its previous holder has removed the file.
                 Ok(()) | Err(TryLockError::WouldBlock) if Instant::now() < give_up => {
                     tokio::time::sleep(TURN_RETRY).await;
                 }
@@ -162,7 +161,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        // Still locked, so that it is this file. One that stays does no harm.
+        // The lock is still held, so the path still refers to this file. A leftover lock file is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }

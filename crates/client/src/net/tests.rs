@@ -1,4 +1,4 @@
-//! Over loopback and Unix sockets.
+//! Tests over loopback TCP and Unix sockets.
 
 use std::fs;
 use std::io;
@@ -40,7 +40,7 @@ fn identity(name: &str, cluster: u128) -> Identity {
     identity
 }
 
-/// Answers every heartbeat that it does not lead.
+/// A server that responds to every heartbeat with `NotLeading`.
 #[derive(Clone)]
 struct Follower;
 
@@ -74,7 +74,7 @@ impl LeaderRpc for Follower {
 /// A node that serves one service on loopback.
 struct Fixture {
     address: String,
-    /// Dropping it ends the node.
+    /// Dropping this stops the node.
     tasks: JoinSet<()>,
     accepting: AbortHandle,
 }
@@ -124,12 +124,12 @@ async fn beat(client: &proto::leader::LeaderRpcClient, name: &str) -> Result<Nod
     }
 }
 
-/// What the node answers to raw bytes, until it closes.
+/// Sends raw bytes, and returns everything that the node sends until it closes the connection.
 async fn say(address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = Tcp.connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
-    // A reset is a close too: the node did not read everything we sent.
+    // A reset also counts as a close: the node did not read everything that was sent.
     let _ = timeout(SOON, stream.read_to_end(&mut answer)).await.expect("the node must close the connection");
     answer
 }
@@ -168,7 +168,7 @@ async fn who_says_nothing_keeps_nobody_out() {
     let client = peers.leader(&fixture.address).await.unwrap();
     assert_eq!(beat(&client, "n2").await, Ok(node("n2")));
     let mut answer = Vec::new();
-    // Long before the handshake's own deadline: it made place.
+    // The eviction closes the connection long before the handshake timeout.
     let ended = timeout(Duration::from_millis(500), silent.read_to_end(&mut answer)).await;
     ended.unwrap().unwrap();
     let Welcome::Refused { reason, .. } = decode(&answer[4..]).unwrap() else { panic!("{answer:?}") };
@@ -231,7 +231,7 @@ async fn what_is_not_taskd_is_named() {
     tasks.spawn(async move {
         let (mut stream, _) = acceptor.accept().await.unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
-        // The second one gets no answer at all.
+        // The second connection gets no response.
         let silent = acceptor.accept().await;
         std::future::pending::<()>().await;
         drop(silent);
@@ -296,7 +296,7 @@ async fn peers_share_a_connection_and_renew_it() {
     let (first, second) = (first.unwrap(), second.unwrap());
     assert_eq!(beat(&second, "n2").await, Ok(node("n2")));
 
-    // The node ends, and another takes its port.
+    // The node stops, and another one binds its port.
     fixture.accepting.abort();
     fixture.tasks.shutdown().await;
     timeout(SOON, async {
@@ -324,8 +324,8 @@ async fn peers_share_a_connection_and_renew_it() {
     assert!(matches!(closed, ConnectError::Closed { .. }), "{closed:?}");
 }
 
-/// The survey of a `cluster status` on each of a hundred nodes left ten thousand connections open, until there were no
-/// more file descriptors.
+/// Without an idle timeout, running `cluster status` on each of a hundred nodes would leave ten thousand connections open and
+/// exhaust the file descriptors.
 #[tokio::test]
 async fn a_connection_that_nobody_wants_any_more_is_closed() {
     let fixture = start(Limits { connections_max: 1, ..Limits::default() }).await;
@@ -337,12 +337,12 @@ async fn a_connection_that_nobody_wants_any_more_is_closed() {
     assert!(full.to_string().contains("too many connections (maximum 1 "), "{full}");
 
     tokio::time::pause();
-    // Asked for now and then, it stays.
+    // A connection that is used occasionally stays open.
     for _ in 0..4 {
         tokio::time::advance(NODE_IDLE_MAX / 2).await;
         drop(peers.leader(&fixture.address).await.unwrap());
     }
-    // So does one that somebody holds on to.
+    // A connection also stays open while a client holds it.
     tokio::time::sleep(NODE_IDLE_MAX * 2).await;
     tokio::time::resume();
     assert_eq!(beat(&client, "n2").await, Ok(node("n2")));
@@ -381,7 +381,7 @@ async fn a_connection_names_both_its_ends() {
     assert_eq!(incoming.peer.from, Some(remote));
 }
 
-/// A network of a program written for the first release: it knows two methods.
+/// A network that implements only the two methods of the first release.
 #[derive(Debug)]
 struct Replaced;
 
@@ -458,7 +458,7 @@ async fn a_unix_socket_knows_who_calls() {
     assert!(matches!(error, ConnectError::Unreachable { .. }), "a node reaches no sockets: {error:?}");
 }
 
-/// Leaves the file of a socket at which nobody answers, as a killed process does.
+/// Leaves a stale socket file, as a killed process does.
 fn abandon(path: &Path) {
     drop(std::os::unix::net::UnixListener::bind(path).unwrap());
     assert!(path.exists());
@@ -476,7 +476,7 @@ async fn a_socket_is_taken_over_from_the_dead_only() {
         (io::ErrorKind::AddrInUse, "another process is listening on the socket".into())
     );
 
-    // Whose file has been replaced leaves the new one alone.
+    // A listener whose file was replaced does not remove the new file.
     fs::remove_file(&path).unwrap();
     let next = at(&path).await.unwrap();
     drop(living);
@@ -501,7 +501,7 @@ fn of_several_that_start_at_once_one_has_the_socket() {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             start.wait();
             let outcome = runtime.block_on(at(&path));
-            // Nobody ends before all have tried.
+            // No thread drops its listener before all have tried to bind.
             end.wait();
             if outcome.is_ok() {
                 std::os::unix::net::UnixStream::connect(&path)

@@ -17,41 +17,41 @@ use super::places::Party;
 use super::socket_file::{self, SocketFile};
 use super::{Acceptor, Duplex, Network, Origin, SharedNetwork};
 
-/// Path of the Unix socket on which a machine's own node listens unless configured otherwise.
+/// The default path of the local node's Unix socket.
 pub const DEFAULT_SOCKET: &str = "/run/taskd/taskd.sock";
 
-/// Start of an address that names a Unix socket; its path follows.
+/// The prefix of a Unix socket address, which the path follows.
 pub(crate) const SCHEME: &str = "unix:";
 
-/// Longest path of a socket, in bytes. The kernel has room for one more, the zero at the end.
+/// The maximum length of a socket path, in bytes. The kernel's buffer has one more byte for the terminating NUL.
 pub(crate) const PATH_BYTES_MAX: usize = 107;
 
-/// Number of file descriptors that are kept for new connections, for when the process has no others left.
+/// The number of file descriptors reserved for new connections when the process reaches its limit.
 const SPARES: usize = 16;
 
-/// Answer to a user for whom no file descriptor is left.
+/// The message for a user whose connection is rejected for lack of file descriptors.
 const OUT_OF_FILES: &str = "this node has reached its open file limit, and the remaining descriptors are reserved for root and \
      the node's user: retry later or raise LimitNOFILE in its systemd unit";
 
-/// Pause between two attempts to connect to a socket at which too many others wait. The kernel tells nobody when one has left.
+/// The interval between attempts to connect to a socket whose backlog is full. The kernel does not signal when there is room.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
 /// A listening Unix socket.
 #[derive(Debug)]
 pub(super) struct UnixSocket {
-    // Before the listener: the file is removed while this process still answers.
+    // Declared before the listener, so that the file is removed while this process is still listening.
     file: SocketFile,
     listener: UnixListener,
-    /// Descriptors that are closed when a connection needs their place. So, whoever floods the TCP port until this process may
-    /// open no more files, does not shut out root and the node's own user.
+    /// Descriptors that are closed to make room for a new connection. A flood on the TCP port that exhausts the open file limit
+    /// therefore cannot lock out root and the node's own user.
     spares: Vec<File>,
     own_user: u32,
-    /// Answer to other users while there are no descriptors but these.
+    /// The encoded rejection for other users while only spare descriptors remain.
     out_of_files: Vec<u8>,
 }
 
 impl UnixSocket {
-    /// Listens at `path`, as [`socket_file::listen`] says.
+    /// Listens at `path`. See [`socket_file::listen`].
     pub(super) async fn bind(path: &Path) -> io::Result<Self> {
         let (listener, file) = socket_file::listen(path).await?;
         let own_user = Uid::effective().as_raw();
@@ -83,7 +83,8 @@ impl UnixSocket {
             if !is_spare || Party::of(origin, self.own_user) == Party::Unlimited {
                 return Ok((Box::new(stream), origin));
             }
-            // Its descriptor is a spare again before anything else can have it. Who has gone needs no answer.
+            // Close the stream right away, so that its descriptor becomes a spare again. Sending fails if the peer has
+            // disconnected.
             let _ = SockRef::from(&stream).send(&self.out_of_files);
             tracing::debug!(user = peer.uid(), "rejected a connection: too many open files");
         }
@@ -94,8 +95,8 @@ fn is_out_of_files(error: &io::Error) -> bool {
     error.raw_os_error() == Some(Errno::EMFILE as i32)
 }
 
-/// A network on which `unix:PATH` is an address too. Only for clients, whose addresses a person has named: a node must not
-/// connect to sockets of its machine because another node says so.
+/// A network that also accepts `unix:PATH` addresses. Use it only for clients, whose addresses come from the user: a node must
+/// not connect to a local socket that another node has advertised.
 #[derive(Debug)]
 pub(crate) struct WithSockets(pub(crate) SharedNetwork);
 
@@ -111,7 +112,7 @@ impl Network for WithSockets {
     }
 }
 
-/// Connects to the socket at `path`. Waits while more connections than it takes are not accepted yet, and has no timeout of its own.
+/// Connects to the socket at `path`, and waits while its backlog is full. The caller must apply a timeout.
 ///
 /// # Cancel safety
 /// Cancelling the call closes the connection.

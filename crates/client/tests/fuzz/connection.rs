@@ -1,4 +1,4 @@
-//! Gives an input to a node as the connection of a stranger, in memory.
+//! Feeds an input to a node over an in-memory connection from an untrusted peer.
 
 use std::fmt;
 use std::io;
@@ -22,27 +22,27 @@ use tarpc::server::Serve;
 use tarpc::{RequestName, Response, ServerError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-/// Time by the clock of the conversation within which the node has to close the connection after its caller has.
+/// The time, on the paused clock, within which the node must close the connection after the peer has.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Error with which the node answers every request that it can read.
+/// The error with which the node responds to every request that it can decode.
 const ANSWER: &str = "understood";
 
-/// What the first byte of an input says about the others.
+/// The interpretation of an input, which its first byte selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// Everything that the stranger sends.
+    /// The entire byte stream that the peer sends.
     Stream,
     /// The first frame.
     Hello,
-    /// The frame after a proper hello for this service.
+    /// The frame after a valid hello for this service.
     Request(Service),
-    /// Everything after a proper hello for this service.
+    /// All bytes after a valid hello for this service.
     Requests(Service),
 }
 
 impl Form {
-    /// The forms by their first byte.
+    /// All forms, indexed by the first byte.
     pub(crate) const ALL: [Self; 8] = [
         Self::Stream,
         Self::Hello,
@@ -55,8 +55,8 @@ impl Form {
     ];
 }
 
-/// Tries one input: a form, and the bytes. Returns how many requests the node has read and answered. After the stranger has said
-/// everything, the node closes the connection soon; until then it says a welcome and whole answers, and nothing else.
+/// Checks one input, and returns the number of requests that the node decoded and responded to. The node must send only a welcome
+/// and complete responses, and must close the connection soon after the peer has finished sending.
 pub(crate) fn check(input: &[u8]) -> usize {
     let Some((kind, bytes)) = input.split_first() else { return 0 };
     let said = match Form::ALL[usize::from(kind % 8)] {
@@ -65,14 +65,14 @@ pub(crate) fn check(input: &[u8]) -> usize {
         Form::Request(service) => [hello(service), frame(bytes)].concat(),
         Form::Requests(service) => [hello(service), bytes.to_vec()].concat(),
     };
-    // A connection that holds little lets frames arrive in pieces.
+    // A small buffer makes frames arrive in pieces.
     let pipe_bytes = if kind & 0x80 == 0 { 1 << 16 } else { 7 };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let heard = runtime.expect("a runtime").block_on(converse(&said, pipe_bytes));
     answered(&heard)
 }
 
-/// Says `said` to a node and returns everything that the node says until it closes the connection.
+/// Sends `said` to a node, and returns everything that the node sends until it closes the connection.
 async fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     let (stranger, node) = tokio::io::duplex(pipe_bytes);
     let network: SharedNetwork = Arc::new(OneConnection(Mutex::new(Some(node))));
@@ -100,7 +100,7 @@ async fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
         let (mut ear, mut mouth) = tokio::io::split(stranger);
         let mut heard = Vec::new();
         let say = async {
-            // An error is a node that has heard enough.
+            // An error means that the node has closed the connection early.
             if mouth.write_all(said).await.is_ok() {
                 let _ = mouth.shutdown().await;
             }
@@ -115,7 +115,7 @@ async fn converse(said: &[u8], pipe_bytes: usize) -> Vec<u8> {
     }
 }
 
-/// Returns the number of answers to requests in everything that a node has said.
+/// Counts the responses to decoded requests in the bytes that a node sent.
 fn answered(heard: &[u8]) -> usize {
     let mut frames = frames(heard);
     let Some(first) = frames.next() else { return 0 };
@@ -131,7 +131,7 @@ fn answered(heard: &[u8]) -> usize {
     frames.map(answer).sum()
 }
 
-/// Returns the content of each frame. Panics if the last one is not whole.
+/// Returns the content of each frame. Panics if the last one is incomplete.
 fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk::<4>()?;
@@ -141,7 +141,7 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Returns `content` with its length before it.
+/// Returns `content` with a length prefix.
 pub(crate) fn frame(content: &[u8]) -> Vec<u8> {
     let length = u32::try_from(content.len()).expect("a short frame");
     [&length.to_be_bytes()[..], content].concat()
@@ -154,7 +154,7 @@ pub(crate) fn hello(service: Service) -> Vec<u8> {
     frame(&rmp_serde::to_vec_named(&hello).expect("a hello"))
 }
 
-/// A network on which one connection comes in.
+/// A network with a single incoming connection.
 struct OneConnection(Mutex<Option<DuplexStream>>);
 
 impl fmt::Debug for OneConnection {
@@ -194,7 +194,7 @@ impl Acceptor for Port {
     }
 }
 
-/// A server of any service that answers each request with the error [`ANSWER`].
+/// A server for any service that responds to each request with the error [`ANSWER`].
 struct Refuse<Req, Resp>(PhantomData<fn(Req) -> Resp>);
 
 impl<Req, Resp> Refuse<Req, Resp> {

@@ -1,5 +1,5 @@
-//! What a stranger can send to a node: every message that a node knows, and every input that the fuzz target in `tests/fuzz`
-//! keeps.
+//! Sends a node the inputs of an untrusted peer: sample requests for each service, and the corpus of the fuzz target in
+//! `tests/fuzz`.
 
 use std::fs;
 use std::path::Path;

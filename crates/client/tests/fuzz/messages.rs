@@ -24,7 +24,7 @@ use crate::connection::{Form, frame, hello};
 const VIA: Via = Via::Client;
 const ATTEMPT: AttemptId = AttemptId { task: TaskId::from_u128(7), number: 1 };
 
-/// Returns one input for each request that a node serves, with its name.
+/// Returns a named input for each sample request.
 pub(crate) fn requests() -> Vec<(String, Vec<u8>)> {
     let (api, runner, leader) = (api(), runner(), leader());
     let api = api.into_iter().map(|request| input(Service::Api, request));
@@ -33,7 +33,7 @@ pub(crate) fn requests() -> Vec<(String, Vec<u8>)> {
     api.chain(runner).chain(leader).collect()
 }
 
-/// Returns an input with two requests on one connection, of which the first is cancelled before its answer.
+/// Returns an input with two requests on one connection, of which the first is canceled before its response.
 pub(crate) fn conversation() -> Vec<u8> {
     let cancel = ClientMessage::<ApiRequest>::Cancel { trace_context: Default::default(), request_id: 1 };
     let said = [

@@ -1,4 +1,4 @@
-//! Several users at one Unix socket. Each is a thread that has given up root.
+//! Tests with several users on one Unix socket. Each user is a thread that has dropped its root privileges.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -13,7 +13,7 @@ use super::*;
 const ROOT: u32 = 0;
 const ADA: u32 = 4_001;
 
-/// A node with eight places for open connections, and eight for handshakes. `None` if this process may not become other users.
+/// Starts a node that allows eight open connections and eight handshakes. `None` if this process cannot switch users.
 async fn node_with_eight_places() -> Option<(TempDir, JoinSet<()>)> {
     if !geteuid().is_root() {
         return None;
@@ -34,7 +34,7 @@ async fn node_with_eight_places() -> Option<(TempDir, JoinSet<()>)> {
     Some((dir, tasks))
 }
 
-/// Opens a connection as `user`, without a word.
+/// Opens a connection as `user`, and sends nothing.
 fn silent(dir: &TempDir, user: u32) -> UnixStream {
     let open = || {
         set_thread_groups(&[]).unwrap();
@@ -47,7 +47,7 @@ fn silent(dir: &TempDir, user: u32) -> UnixStream {
     stream
 }
 
-/// Returns the node's reason for refusing the connection. `None` if it was accepted.
+/// Returns the node's reason for rejecting the connection. `None` if it was accepted.
 fn refused(stream: &mut UnixStream) -> Option<String> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).unwrap();
