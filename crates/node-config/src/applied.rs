@@ -100,7 +100,7 @@ impl Applied {
         keys.into_iter().filter_map(change).collect()
     }
 
-    /// Takes over the changes in `current` that a reload has applied.
+    /// Records the changes in `current` that a reload has applied.
     pub fn reload(&mut self, current: &Self, accepted: Accepted) {
         for Change { key, needs_restart, .. } in self.changes(current) {
             let is_rejected = (!accepted.access && key.starts_with("access."))

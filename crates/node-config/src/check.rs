@@ -1,4 +1,4 @@
-//! Checks that concern several keys at once.
+//! Validates the ranges of values, and the conditions that involve several keys.
 
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;

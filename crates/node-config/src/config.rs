@@ -185,7 +185,7 @@ pub struct Tasks {
     pub log_bytes_reserve: u64,
 }
 
-/// What happens to running tasks when their node stops.
+/// The policy for running tasks when their node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnStop {

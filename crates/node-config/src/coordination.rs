@@ -1,4 +1,4 @@
-//! `[coordination]`: where ZooKeeper is, and the timing of sessions with it.
+//! `[coordination]`: the ZooKeeper servers, and the session timing.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -114,7 +114,7 @@ impl Coordination {
         let text = text::read_utf8(path, AUTH_BYTES_MAX)
             .map_err(|error| Problem::at(key, format!("{}: {error}", path.display())))?;
         let wrong = || Problem::at(key, format!("{} does not contain SCHEME:CREDENTIALS", path.display()));
-        // A node's bundle has them beside its certificate.
+        // The file may be a node's bundle, which stores the credentials with the certificate.
         let bundled = text.contains("-----BEGIN").then(|| certificates::read_credentials(text.as_bytes()));
         let text = bundled.unwrap_or(Some(text)).ok_or_else(wrong)?;
         let (scheme, credentials) = text.trim().split_once(':').ok_or_else(wrong)?;
@@ -127,7 +127,7 @@ impl Coordination {
     /// Returns the addresses of the coordination service as `HOST:PORT,HOST:PORT`, with explicit ports.
     pub fn servers(&self) -> String {
         match &self.hosts {
-            // `check` has refused hosts that cannot be parsed.
+            // `check` rejects hosts that cannot be parsed.
             Some(hosts) => {
                 hosts.parse().map_or_else(|_| hosts.clone(), |hosts: coord::Hosts| hosts.ensemble())
             }
@@ -142,7 +142,7 @@ impl Coordination {
             return self;
         };
         match &hosts.path {
-            // Two roots were given: `check` refuses that.
+            // The two roots conflict, which `check` reports.
             Some(path) if root_given && *path != self.root => return self,
             Some(path) => self.root.clone_from(path),
             None => {}

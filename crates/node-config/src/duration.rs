@@ -24,7 +24,7 @@ impl Visitor<'_> for Text {
     }
 }
 
-/// The same for an optional duration.
+/// Serializes an optional duration in the same format.
 pub(crate) mod optional {
     pub(crate) use super::serialize;
     use super::{Deserialize, Deserializer, Duration};

@@ -57,7 +57,7 @@ impl EffectiveArchive {
 /// Returns true if `data_dir` has no keeper data yet, or already contains the default archive.
 ///
 /// A node must call this, and create the default archive's directory, before it starts the keeper. Otherwise its next start would
-/// take it for an existing installation.
+/// mistake the directory for an existing installation without an archive.
 pub fn is_eligible_for_default_archive(data_dir: &Path) -> bool {
     let is_new = match std::fs::read_dir(data_dir.join("keeper")) {
         // The directory may be a mount point.

@@ -52,7 +52,7 @@ pub(crate) fn extract_ignoring(
     if let Ok(config) = &mut config {
         config.coordination = config.coordination.clone().settled(layers.is_given("coordination.root"));
         let mut unusable = expand(config, home);
-        // For a value that could not be read, the default was checked instead.
+        // An unreadable value was replaced by its default, so skip the checks' findings for that key.
         let known: Vec<_> = problems.iter().chain(&unusable).map(|problem| problem.key.clone()).collect();
         let checked = config.check().err().unwrap_or_default();
         unusable.extend(checked.into_iter().filter(|problem| !known.contains(&problem.key)));
@@ -115,8 +115,7 @@ fn unknown(layers: &Layers, path: &str, found: &Dict, known: &Dict, problems: &m
     }
 }
 
-/// Returns the first plain value inside of a table, or `value` itself if it is no table. Needed because only plain values know
-/// where they were set.
+/// Returns the first leaf value in a table, or `value` itself if it is not a table. Only leaf values record where they were set.
 fn first_leaf(value: &Value) -> &Value {
     match value {
         Value::Dict(_, dict) => dict.values().next().map_or(value, first_leaf),
@@ -124,8 +123,8 @@ fn first_leaf(value: &Value) -> &Value {
     }
 }
 
-/// Tries each value separately, because reading all at once stops at the first invalid value. Adds every invalid value to
-/// `problems`, and returns the layers with defaults in place of these values.
+/// Deserializes each value separately, because figment stops at the first invalid one. Adds every invalid value to `problems`,
+/// and returns the layers with defaults in place of these values.
 fn one_by_one(layers: &Layers, found: &Dict, known: &Dict, problems: &mut Vec<Problem>) -> Figment {
     let mut figment = layers.figment.clone();
     let mut values = Vec::new();
@@ -149,7 +148,7 @@ fn one_by_one(layers: &Layers, found: &Dict, known: &Dict, problems: &mut Vec<Pr
     figment
 }
 
-/// A plain value of the configuration, with the path of its key and the default.
+/// A leaf value of the configuration, with its key path and its default.
 struct Leaf {
     path: Vec<String>,
     value: Value,
@@ -175,7 +174,7 @@ fn leaves(path: &mut Vec<String>, found: &Dict, known: &Dict, leaves_found: &mut
                     default: default.clone(),
                 });
             }
-            // This problem was reported already.
+            // `unknown` has already reported this key.
             (None, _) => {}
         }
         path.pop();

@@ -22,7 +22,7 @@ const VALUES_MAX: usize = 1_000;
 /// Upper bound on one part of a key, in bytes. The full name of every key repeats the names of its tables.
 const KEY_BYTES_MAX: usize = 256;
 
-/// Upper bound on the syntax errors that are described. A wrong file may have one in each line.
+/// The maximum number of syntax errors that are reported. A file in another format may have one on each line.
 const DESCRIBED_MAX: usize = 100;
 
 /// Upper bound on a file whose syntax errors are all collected, in bytes; a larger one reports only its first. The errors can take

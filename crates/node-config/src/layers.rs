@@ -45,7 +45,7 @@ impl Layers {
         self.figment.find_value(key).map(|value| self.origin_of(value.tag(), key)).unwrap_or_default()
     }
 
-    /// Describes where `key` was set. `tag` is figment's mark on the value, which identifies the layer.
+    /// Describes where `key` was set. `tag` identifies the figment layer that supplied the value.
     pub(crate) fn origin_of(&self, tag: Tag, key: &str) -> String {
         let Some(metadata) = self.figment.get_metadata(tag) else { return String::new() };
         if let Some(path) = metadata.source.as_ref().and_then(Source::file_path) {

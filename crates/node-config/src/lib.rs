@@ -6,7 +6,7 @@
 //!                       └──► extract ──► check ──► Config, or every Problem
 //! ```
 //!
-//! **Invariant:** [`load()`] reports every problem at once, each with its key and the source of its value.
+//! **Invariant:** [`load()`] reports all problems together, each with its key and the source of its value.
 //!
 //! **Invariant:** `taskd::config` re-exports the types of this crate, so their public fields and methods are permanent API.
 //! Operations that only other crates of the workspace need are free functions, which `taskd::config` does not list.
@@ -21,7 +21,7 @@
 //! | `layers` | the precedence of the sources, and the source of each value |
 //! | `extract` | converts the layers to a [`Config`], and explains invalid keys and values |
 //! | `check` | [`Config::check`]: ranges, and conditions on several keys |
-//! | `overflow` | rejects durations that `check` cannot compute with |
+//! | `overflow` | rejects durations that would overflow in `check` |
 //! | `keys`, `applied` | the keys that a reload applies; the record of the settings in effect, for `taskd doctor` |
 //! | `error` | [`Problem`] and [`ConfigError`] |
 

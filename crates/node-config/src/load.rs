@@ -107,7 +107,7 @@ pub fn data_dir() -> PathBuf {
 }
 
 fn data_dir_of(system_is_theirs: bool, state: Option<PathBuf>, home: Option<PathBuf>) -> PathBuf {
-    // By the XDG specification, relative paths are ignored.
+    // The XDG specification requires relative paths to be ignored.
     let whole = |path: &PathBuf| path.is_absolute();
     let state = || state.filter(whole).or_else(|| Some(home.filter(whole)?.join(".local/state")));
     let own = if system_is_theirs { None } else { state() };
@@ -139,7 +139,7 @@ impl Flags {
         give("the flag --node-id", "node.id", text(&self.node_id));
         give("the flag --listen", "node.listen", text(&self.listen));
         if let Some(coordination) = &self.coordination {
-            // The path in the hosts overrides the root of lower layers. Hosts that cannot be parsed are refused later.
+            // A path in the hosts overrides the root of lower layers. `check` rejects hosts that cannot be parsed.
             let (hosts, root) = match coordination.parse::<coord::Hosts>() {
                 Ok(hosts) => (hosts.ensemble(), hosts.path.map(Value::from)),
                 Err(_) => (coordination.clone(), None),

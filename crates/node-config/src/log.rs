@@ -1,4 +1,4 @@
-//! `[log]`: the format of the program's log, and the filter that `log.level` describes.
+//! `[log]`: the format of the daemon's log, and the filter that `log.level` describes.
 
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
@@ -30,7 +30,7 @@ const QUIET: &str = "tarpc=off,zookeeper_client=error";
 /// # Errors
 /// Returns a message that describes the problem and suggests a valid value.
 pub fn directives(level: &str) -> Result<EnvFilter, String> {
-    // `EnvFilter` takes an unknown word as a module name, and would log nothing.
+    // `EnvFilter` treats an unknown level as a module name, and would log nothing.
     const ELSEWHERE: [(&str, &str); 9] = [
         ("warning", "warn"),
         ("err", "error"),

@@ -19,7 +19,7 @@ fn defaults() -> Config {
     daemon(Config::new("n1".parse().unwrap(), "zk:2181"))
 }
 
-/// The two things in which a daemon differs from a node in another's process.
+/// Applies the two defaults in which the daemon differs from a node that an application embeds.
 fn daemon(mut config: Config) -> Config {
     assert_eq!(config.vip, Vip::new(VipBackend::Off), "a library changes no addresses unless it is told to");
     config.vip.backend = VipBackend::Auto;
@@ -28,7 +28,7 @@ fn daemon(mut config: Config) -> Config {
     config
 }
 
-/// Loads a configuration while no other test of this process has set variables of its environment.
+/// Loads a configuration while no other test in this process has modified the environment.
 fn load_alone(file: Option<&Path>, flags: &Flags) -> Result<Config, ConfigError> {
     load_alone_for(file, flags, None)
 }
@@ -75,7 +75,7 @@ fn the_example_file_is_the_defaults_and_names_every_key() {
     assert_eq!(keys(&uncommented), all, "etc/taskd.toml shows exactly the keys that there are");
 }
 
-/// Every optional key set.
+/// Returns a configuration with every optional key set.
 fn full() -> Config {
     let mut config = defaults();
     config.access = Access { file: Some("/etc/taskd/access.toml".into()), open: Some(true) };
@@ -156,7 +156,7 @@ fn the_coordination_flag_takes_a_root() {
 #[expect(clippy::result_large_err, reason = "figment's test jail asks for its error type")]
 fn errors_name_the_key_the_source_and_the_remedy() {
     const BASE: &str = "[node]\nid = 'n1'\n[coordination]\nhosts = 'zk:2181'\n";
-    /// More of the file, variables, and what the error must say.
+    /// Additional file content, environment variables, and the expected parts of the error message.
     type Row<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a [&'a str]);
     let rows: [Row<'_>; 22] = [
         ("[exec]\nalow = true", &[], &["exec.alow", "taskd.toml", "did you mean \"allow\"?"]),
@@ -233,12 +233,12 @@ fn errors_name_the_key_the_source_and_the_remedy() {
     }
 }
 
-/// As ZooKeeper's own clients read them, wherever they are given; the path is the root.
+/// Connect strings are parsed as in ZooKeeper's own clients, from both the file and the flag. The path sets the root.
 #[test]
 #[expect(clippy::result_large_err, reason = "figment's test jail asks for its error type")]
 fn connect_strings() {
     let rows = [
-        // hosts, root in the file, hosts and root
+        // The columns are the hosts, the root in the file, and the expected hosts and root.
         ("zk1", None, Ok(("zk1:2181", "/taskd"))),
         (" zk1 , zk2:2182 ,", None, Ok(("zk1:2181,zk2:2182", "/taskd"))),
         ("A:1,B:1/apps/taskd", None, Ok(("A:1,B:1", "/apps/taskd"))),
@@ -281,7 +281,7 @@ fn connect_strings() {
         )?;
         let error = load(Some(Path::new("taskd.toml")), &Flags::default()).unwrap_err().to_string();
         assert!(error.contains("root = \"/apps/taskd\""), "{error}");
-        // The flag has always won over the file's root.
+        // The flag overrides the root in the file.
         let loaded = load(Some(Path::new("taskd.toml")), &flags("n1", "A/other")).unwrap();
         assert_eq!(loaded.coordination.root, "/other");
         Ok(())

@@ -1,4 +1,4 @@
-//! `[vip]`: this node's part in virtual IPs.
+//! `[vip]`: this node's virtual IP settings.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ pub struct Vip {
     /// Names of this node's network interfaces by role. The cluster's configuration refers to an interface by its role, because
     /// names differ between machines.
     pub interfaces: BTreeMap<String, String>,
-    /// Program that runs after this node has taken over addresses, with the arguments `take SERVICE ADDRESS…`.
+    /// Executable that runs after this node has taken over addresses, with the arguments `take SERVICE ADDRESS…`.
     pub on_take: Option<PathBuf>,
-    /// Program that runs after this node has removed addresses, with the arguments `release SERVICE ADDRESS…`.
+    /// Executable that runs after this node has removed addresses, with the arguments `release SERVICE ADDRESS…`.
     pub on_release: Option<PathBuf>,
     /// Whether health checks may run scripts from the cluster configuration, as `exec.user`. If `false`, script checks fail on
     /// this node.
