@@ -1,4 +1,4 @@
-//! Messages for TLS errors. Those of rustls are often the debug representation of an enum.
+//! Readable messages for TLS errors. The messages of rustls are often just the debug representation of an enum.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Key, certificate and CA, ready for connections.
+//! The rustls configurations built from a key, a certificate and the trusted CAs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,17 +18,17 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, 
 use crate::alert::reason;
 use crate::ensemble::ServerOrNode;
 
-/// Own key and certificate, and the CAs whose certificates are accepted.
+/// The local key and certificate, and the trusted CAs.
 pub struct Credentials {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
-    /// For servers of ZooKeeper.
+    /// The configuration for connections to ZooKeeper servers.
     pub(crate) to_ensemble: Arc<ClientConfig>,
     pub(crate) name: ServerName<'static>,
     callers: Arc<dyn ClientCertVerifier>,
     nodes: Arc<WebPkiServerVerifier>,
     own: Certificate,
-    /// Everything that was read, to notice a change.
+    /// All loaded certificates, for detecting a change.
     source: Vec<CertificateDer<'static>>,
 }
 
@@ -38,19 +38,19 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Equal if certificate and CAs are. A certificate has one key.
+/// Compares the certificates, the CAs and the node name. The certificate determines the key.
 impl PartialEq for Credentials {
     fn eq(&self, other: &Self) -> bool {
         self.source == other.source && self.name == other.name
     }
 }
 
-/// Certificate of an accepted connection's other end, or the own one.
+/// A peer's certificate, or the local one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     names: Vec<String>,
     expires_ms: u64,
-    /// The certificate, and those between it and the CA.
+    /// The leaf certificate, followed by the intermediates.
     chain: Vec<CertificateDer<'static>>,
 }
 
@@ -60,16 +60,16 @@ impl fmt::Debug for Certificate {
     }
 }
 
-/// What one end of a connection is to the other.
+/// The role of the peer in a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Part {
-    /// It was connected to, so it has to be a node.
+    /// The peer accepted the connection, so it must be a node.
     Node,
-    /// It has connected.
+    /// The peer opened the connection.
     Caller,
 }
 
-/// Reason why key, certificate and CA give no credentials.
+/// An error in building credentials from a key, a certificate and CAs.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
     #[error("{}{}", reason(.0), hint(.0))]
@@ -116,14 +116,14 @@ impl Certificate {
         &self.names
     }
 
-    /// Returns true if one of the names is that of the node `id`: its id, or a name below a domain, such as `n1.example.org`. What all
-    /// nodes have in common is nobody's.
+    /// Returns true if the certificate names the node `id`, either exactly or as the first label of a name such as
+    /// `n1.example.org`. The name that all nodes share is ignored.
     pub fn is_of(&self, id: &str) -> bool {
         let names = self.names.iter().filter(|name| *name != NODE_NAME);
         names.filter_map(|name| name.split('.').next()).any(|label| label.eq_ignore_ascii_case(id))
     }
 
-    /// Returns the name that is denied, if one is.
+    /// Returns the first of the certificate's names that `denied` covers.
     pub(crate) fn denied_by(&self, denied: &BTreeSet<String>) -> Option<&str> {
         let is_denied = |name: &&String| spellings(name).any(|spelling| denied.contains(spelling));
         self.names.iter().find(is_denied).map(String::as_str)
@@ -161,7 +161,7 @@ impl Credentials {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::clone(&callers))
             .with_single_cert(chain.clone(), key.clone_key())?;
-        // A resumed session would not show its certificate again.
+        // Disable resumption, because a resumed session does not present its certificate again.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let server_or_node = ServerOrNode { trusted: Arc::clone(&nodes), node: name.clone() };
@@ -200,14 +200,14 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Verifies the own certificate with the verifiers that peers use: as a client and, for a node, as a server.
+    /// Verifies the local certificate with the verifiers that peers use: as a client and, for a node, as a server.
     fn verify_own(&self, at: UnixTime) -> Result<(), rustls::Error> {
         self.accepts(&self.own, Part::Caller, at)?;
         if self.is_node() { self.accepts(&self.own, Part::Node, at) } else { Ok(()) }
     }
 
-    /// Checks that peers accept the own certificate now. Loading has checked everything but the dates, so that a node can start
-    /// with an expired certificate or a wrong clock, and recover without a restart.
+    /// Checks that peers would accept the local certificate now. Loading checks everything except the dates, so that a node can
+    /// start with an expired certificate or a wrong clock, and recover without a restart.
     ///
     /// # Errors
     /// A certificate of the chain has expired or is not yet valid.
@@ -215,18 +215,18 @@ impl Credentials {
         self.verify_own(UnixTime::now()).map_err(|error| reason(&error))
     }
 
-    /// Returns the own certificate.
+    /// Returns the local certificate.
     pub fn own(&self) -> &Certificate {
         &self.own
     }
 
-    /// Returns whether the own certificate is that of a node: others accept it when they connect here.
+    /// Returns whether the local certificate is a node certificate, which peers require of a server.
     pub fn is_node(&self) -> bool {
         let name = self.name.to_str();
         self.own.names.iter().any(|own| own.eq_ignore_ascii_case(&name))
     }
 
-    /// Checks that a certificate is accepted: that its CA is, that it may be used so, and that it was valid at the time `at`.
+    /// Verifies that a certificate has a trusted CA, permits the use `part`, and was valid at the time `at`.
     pub(crate) fn accepts(&self, other: &Certificate, part: Part, at: UnixTime) -> Result<(), rustls::Error> {
         let Some((own, between)) = other.chain.split_first() else {
             return Err(rustls::Error::NoCertificatesPresented);
@@ -238,19 +238,19 @@ impl Credentials {
     }
 }
 
-/// Returns the entries that deny a certificate's name. `n3` also denies `n3.example.org`, but the name that all nodes have in common
-/// is denied only in full.
+/// Returns the entries that deny a certificate's name. `n3` also denies `n3.example.org`, but the name that all nodes share
+/// requires an exact match.
 pub(crate) fn spellings(name: &str) -> impl Iterator<Item = &str> {
     std::iter::once(name).chain(name.split('.').next().filter(|_| name != NODE_NAME))
 }
 
-/// Returns the certificate that the other end of a connection has shown.
+/// Returns the certificate that the peer presented.
 pub(crate) fn shown(connection: &rustls::CommonState) -> Certificate {
     let chain = connection.peer_certificates().unwrap_or_default();
     Certificate::new(chain.iter().map(|certificate| certificate.clone().into_owned()).collect())
 }
 
-/// Returns the cryptography of all connections.
+/// Returns the crypto provider for all connections.
 #[expect(
     deprecated,
     reason = "it has no post-quantum key exchange; the library that has needs minutes to compile"

@@ -1,4 +1,4 @@
-//! Encryption of connections to ZooKeeper, whose servers may have a certificate of their own or that of the node beside them.
+//! Verifies ZooKeeper servers, which may present their own certificate or that of a colocated node.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-/// Accepts certificates that name the server, and those of nodes.
+/// Accepts a certificate that names the server, or a node certificate.
 #[derive(Debug)]
 pub(crate) struct ServerOrNode {
     pub(crate) trusted: Arc<WebPkiServerVerifier>,
-    /// The name that the certificates of nodes have in common.
+    /// The name that all node certificates share.
     pub(crate) node: ServerName<'static>,
 }
 

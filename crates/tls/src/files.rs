@@ -1,4 +1,4 @@
-//! The files with key, certificate and CA.
+//! Loads the key, certificate and CA files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -11,44 +11,44 @@ use crate::Credentials;
 /// Upper bound on the size of a file, in bytes. A bundle has about 3 KiB.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Files with a certificate, its private key and the CA, in PEM. All of it may stand in one file, the *bundle*.
+/// The paths of a certificate, its private key and the CAs, in PEM format. A single file that contains all three is a *bundle*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// File with the certificate, and those between it and the CA.
+    /// The file with the certificate and its intermediates.
     pub cert: PathBuf,
-    /// File with the private key. `None`: it is in `cert`.
+    /// The file with the private key. `None` if the key is in `cert`.
     pub key: Option<PathBuf>,
-    /// File with the certificates of every accepted CA. `None`: they are in `cert`, and are those that are signed by themselves.
+    /// The file with the certificates of all trusted CAs. If `None`, the self-signed certificates in `cert` are trusted.
     pub ca: Option<PathBuf>,
 }
 
-/// Reason why files give no usable certificate.
+/// An error in loading a certificate, key or CA file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {what}", path.display())]
 pub struct FilesError {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The reason, with its remedy.
+    /// The error message, including a hint.
     pub what: String,
 }
 
 impl Files {
-    /// Returns the files of a bundle.
+    /// Returns the paths for a bundle, which is a single file.
     pub fn bundle(path: impl Into<PathBuf>) -> Self {
         Self { cert: path.into(), key: None, ca: None }
     }
 
-    /// Reads the files. `name` is the name that certificates of nodes have in common, mostly [`NODE_NAME`](crate::NODE_NAME).
+    /// Reads the files. `name` is the name that all node certificates share, usually [`NODE_NAME`](crate::NODE_NAME).
     ///
     /// # Errors
-    /// A file cannot be read, lacks a part, or the parts do not belong together.
+    /// A file cannot be read or is incomplete, or the key, certificate and CAs do not match.
     pub fn load(&self, name: &str) -> Result<Credentials, FilesError> {
         let bundle = own(&self.cert, self.key.as_deref())?;
         let (ca_path, mut trusted) = match &self.ca {
             Some(path) => (path, read(&content(path)?).map_err(|error| unusable(path, &error))?),
             None => (&self.cert, bundle.trusted.clone()),
         };
-        // Whose certificate were trusted like a CA's could make others. CAs of old do not say that they are some.
+        // Trusting a leaf certificate as a CA would let its owner issue certificates. Old root CAs lack the CA flag.
         trusted.retain(|one| one.is_ca || one.is_self_signed);
         if trusted.is_empty() {
             let what = "no trusted CA certificate found; append the root CA certificate to this file, or specify a CA file \
@@ -66,7 +66,7 @@ impl FilesError {
     }
 }
 
-/// Reads a certificate with everything beside it, and its private key, which is in the same file unless `key` names another.
+/// Reads all certificates in `cert`, and the private key from `key` or else from the same file.
 pub(crate) fn own(cert: &Path, key: Option<&Path>) -> Result<Bundle, FilesError> {
     let bytes = content(cert)?;
     let certificates = read(&bytes).map_err(|error| unusable(cert, &error))?;

@@ -1,4 +1,4 @@
-//! The credentials in use.
+//! The shared, replaceable handle to the current credentials.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,11 +14,11 @@ use crate::alert::{not_accepted, reason};
 use crate::credentials::{Part, shown, spellings};
 use crate::{Certificate, Credentials, Session};
 
-/// Credentials in use, and the names that are denied. Clones share them, and so do all connections.
+/// The current credentials and denied names, shared by all clones and all connections.
 #[derive(Clone, Debug)]
 pub struct Tls(watch::Sender<Accepted>);
 
-/// Whom connections accept at present.
+/// The state that determines which peers are accepted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Accepted {
     credentials: Option<Arc<Credentials>>,
@@ -26,14 +26,14 @@ pub(crate) struct Accepted {
 }
 
 impl Default for Tls {
-    /// Returns a handle without credentials: nothing is encrypted until [`set`](Self::set) gives some.
+    /// Returns a handle without credentials. Nothing is encrypted until [`set`](Self::set) provides them.
     fn default() -> Self {
         Self(watch::Sender::new(Accepted::default()))
     }
 }
 
 impl Accepted {
-    /// Checks that the other end of a connection that began at `since` would be accepted today.
+    /// Checks that the peer of a connection established at `since` is still accepted.
     pub(crate) fn check(&self, other: &Certificate, part: Part, since: UnixTime) -> Result<(), io::Error> {
         let refused = |why: String| Err(not_accepted(why));
         if let Some(name) = other.denied_by(&self.denied) {
@@ -60,7 +60,8 @@ impl Tls {
         tls
     }
 
-    /// Replaces the credentials. Open connections stay if the new ones accept their other end. Returns whether anything has changed.
+    /// Replaces the credentials, and returns whether they changed. A connection stays open if the new credentials accept its
+    /// peer.
     pub fn set(&self, credentials: Option<Credentials>) -> bool {
         self.0.send_if_modified(|accepted| {
             let is_same = accepted.credentials.as_deref() == credentials.as_ref();
@@ -71,7 +72,7 @@ impl Tls {
         })
     }
 
-    /// Accepts no certificate with one of these names, given in lower case. Connections with them end.
+    /// Denies certificates with any of these lowercase names, and closes their connections.
     pub fn deny(&self, names: BTreeSet<String>) {
         self.0.send_if_modified(|accepted| {
             let is_same = accepted.denied == names;
@@ -85,11 +86,11 @@ impl Tls {
         self.0.borrow().credentials.clone()
     }
 
-    /// Encrypts a connection to a node. Has no timeout of its own.
+    /// Performs the client handshake with a node. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The other end speaks no TLS, or has no certificate of a node that is accepted. That it does not accept *this* end's
-    /// certificate shows only when the connection is read: see [`objection`](crate::objection).
+    /// The peer does not use TLS, or has no accepted node certificate. If the peer rejects the *local* certificate, the error
+    /// appears only on the first read: see [`objection`](crate::objection).
     pub async fn connect<S>(&self, stream: S) -> io::Result<Session<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -105,10 +106,10 @@ impl Tls {
         }
     }
 
-    /// Encrypts a connection to the ZooKeeper server `host`. Has no timeout of its own.
+    /// Performs the client handshake with the ZooKeeper server `host`. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The server speaks no TLS, or has no accepted certificate that names it, or a node.
+    /// The server does not use TLS, or has neither a trusted certificate for `host` nor a node certificate.
     pub async fn connect_to_ensemble<S>(&self, stream: S, host: &str) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -120,11 +121,11 @@ impl Tls {
         TlsConnector::from(Arc::clone(&credentials.to_ensemble)).connect(host, stream).await
     }
 
-    /// Encrypts a connection that somebody has opened, who has to show a certificate. Has no timeout of its own.
+    /// Performs the server handshake, which requires a client certificate. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The other end speaks no TLS, or has no certificate by an accepted CA. If its name is denied, the connection still serves to tell
-    /// it so: see [`Session::refusal`].
+    /// The peer does not use TLS, or has no certificate from a trusted CA. If its name is denied, the handshake succeeds so that
+    /// the reason can be sent to the peer: see [`Session::refusal`].
     pub async fn accept<S>(&self, stream: S) -> io::Result<Session<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

@@ -1,23 +1,23 @@
 //! Mutual TLS between nodes, and for clients.
 //!
-//! Whoever connects checks that the other end has a certificate of the cluster's CA with one fixed name, [`NODE_NAME`], and never
-//! the address: every node may lead, so telling nodes apart by their addresses would protect nothing, and would break with
-//! each move. Whoever accepts a connection learns the names of the other end's certificate, and decides by them.
+//! A client verifies that the server has a certificate from the cluster's CA with the fixed name [`NODE_NAME`]. It never verifies
+//! the address: any node can become the leader, so that would add no protection, and would break whenever a node moves. A server
+//! authorizes the client by the names in its certificate.
 //!
-//! [`Tls`] holds the certificates in use, which can be replaced at any time. New connections use the new ones, and open ones end
-//! if their other end would not be accepted any more: because its CA is gone, or its name denied. That a certificate has expired
-//! since then ends no connection, so a cluster whose certificates were forgotten stays together until something reconnects.
+//! [`Tls`] holds the current certificates, which can be replaced at any time. New connections use the new certificates. An open
+//! connection is closed if its peer's CA is removed or its name is denied. Expiry does not close connections, so a cluster whose
+//! certificates were not renewed keeps working until a peer reconnects.
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `files` | [`Files`]: where key, certificate and CA are; what may be wrong with them |
-//! | `credentials` | [`Credentials`]: what was read from them, ready for connections |
-//! | `handle` | [`Tls`]: the credentials in use, shared by all connections |
-//! | `site` | [`Site`]: encryption for browsers, which have no certificate |
-//! | `session` | [`Session`]: an encrypted connection that ends when its other end is not accepted any more |
-//! | `ensemble` | whom ZooKeeper's servers may prove to be |
-//! | [`outbound`] | connections to HTTP and mail servers outside the cluster |
-//! | `alert` | messages for TLS errors |
+//! | `files` | [`Files`]: the paths of the key, certificate and CAs, and loading errors |
+//! | `credentials` | [`Credentials`]: the rustls configurations built from those files |
+//! | `handle` | [`Tls`]: the current credentials, shared by all connections |
+//! | `site` | [`Site`]: TLS for browsers, which have no client certificate |
+//! | `session` | [`Session`]: an encrypted connection that fails once its peer is no longer accepted |
+//! | `ensemble` | Verification of ZooKeeper servers |
+//! | [`outbound`] | Connections to HTTP and mail servers outside the cluster |
+//! | `alert` | Messages for TLS errors |
 
 mod alert;
 mod credentials;
@@ -38,5 +38,5 @@ pub use handle::{Tls, denied_names, own_names};
 pub use session::Session;
 pub use site::Site;
 
-/// First byte of a TLS connection. No message of taskd begins like this: as a length it means more than 300 MB.
+/// The first byte of a TLS connection. No plaintext message starts with it, because its length prefix would exceed 300 MB.
 pub const FIRST_BYTE: u8 = 0x16;

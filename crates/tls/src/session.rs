@@ -14,12 +14,12 @@ use crate::Certificate;
 use crate::credentials::Part;
 use crate::handle::Accepted;
 
-/// Encrypted connection, which ends with an error once its other end is not accepted any more.
+/// An encrypted connection that fails with an error once its peer is no longer accepted.
 pub struct Session<S> {
     stream: TlsStream<S>,
     other: Certificate,
     refusal: Option<String>,
-    /// Ends when the other end is not accepted any more, and says why.
+    /// Resolves to the reason once the peer is no longer accepted.
     refused: Pin<Box<dyn Future<Output = io::Error> + Send>>,
     is_refused: bool,
 }
@@ -31,7 +31,7 @@ impl<S> std::fmt::Debug for Session<S> {
 }
 
 impl<S> Session<S> {
-    /// Returns a connection with `other`, which was accepted at the time `since` by what `accepted` said then.
+    /// Creates a session with the peer `other`, which was checked against `accepted` at the time `since`.
     pub(crate) fn new(
         stream: TlsStream<S>,
         other: Certificate,
@@ -44,18 +44,18 @@ impl<S> Session<S> {
         Self { stream, other, refusal, refused, is_refused: false }
     }
 
-    /// Returns why the other end was not accepted from the beginning, for an answer to it. `None` if it was.
+    /// Returns the reason to send to the peer if it was rejected right after the handshake. `None` if it was accepted.
     pub fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
     }
 
-    /// Returns the certificate of the other end.
+    /// Returns the peer's certificate.
     pub fn other(&self) -> &Certificate {
         &self.other
     }
 }
 
-/// Waits until `other` is not accepted any more.
+/// Waits until `other` is no longer accepted.
 async fn refused(
     other: Certificate,
     part: Part,
@@ -64,7 +64,7 @@ async fn refused(
 ) -> io::Error {
     loop {
         if accepted.changed().await.is_err() {
-            // Nobody can change it any more.
+            // All senders are dropped, so the state can no longer change.
             std::future::pending::<()>().await;
         }
         if let Err(error) = accepted.borrow_and_update().check(&other, part, since) {

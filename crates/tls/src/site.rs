@@ -1,4 +1,4 @@
-//! Encryption for browsers and other clients that have no certificate of their own.
+//! TLS for browsers and other clients that have no certificate.
 
 use std::fmt;
 use std::io;
@@ -17,7 +17,7 @@ use crate::alert::reason;
 use crate::credentials::provider;
 use crate::files::{FilesError, own};
 
-/// Certificate of an HTTP server, ready for connections. Clients are asked for none.
+/// The TLS configuration of an HTTP server. It requests no client certificates.
 #[derive(Clone)]
 pub struct Site {
     acceptor: TlsAcceptor,
@@ -33,7 +33,7 @@ impl fmt::Debug for Site {
     }
 }
 
-/// Equal if the certificates are.
+/// Compares the certificate chains and their expiry.
 impl PartialEq for Site {
     fn eq(&self, other: &Self) -> bool {
         self.chain == other.chain && self.expires_ms == other.expires_ms
@@ -41,10 +41,10 @@ impl PartialEq for Site {
 }
 
 impl Site {
-    /// Reads the certificate, those between it and the CA, and the private key, which may be in the same file.
+    /// Reads the certificate, its intermediates and the private key, which may be in the same file.
     ///
     /// # Errors
-    /// A file cannot be read, lacks a part, or the parts do not belong together.
+    /// A file cannot be read or is incomplete, or the key does not match the certificate.
     pub fn load(cert: &Path, key: Option<&Path>) -> Result<Self, FilesError> {
         let bundle = own(cert, key)?;
         let expires_ms = bundle.path_to(&bundle.trusted).map_or(0, |path| path.expires_ms());
@@ -72,10 +72,10 @@ impl Site {
         self.expires_ms
     }
 
-    /// Encrypts a connection that a client has opened. Has no timeout of its own.
+    /// Performs the server handshake. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The client speaks no TLS, or has ended the connection: browsers do that with a certificate that they do not trust.
+    /// The client does not use TLS, or closed the connection, as browsers do when they do not trust the certificate.
     pub async fn accept<S>(&self, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

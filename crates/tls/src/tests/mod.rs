@@ -26,7 +26,7 @@ fn ca(name: &str) -> Ca {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// Writes a bundle: a key, its certificate by the first CA, and all of them.
+/// Writes a bundle with a new key, a certificate signed by the first CA, and all CA certificates.
 fn bundle(dir: &Path, names: &[&str], cas: &[&Ca]) -> PathBuf {
     let key = KeyPair::generate().unwrap();
     let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -89,7 +89,7 @@ async fn certificates_of_another_ca_are_refused_at_both_ends() {
     let (caller, _) = meet(&stranger, &node).await;
     assert!(objection(&caller.unwrap_err()).unwrap().contains("not signed by a trusted CA"));
 
-    // Who accepts both CAs, and has a certificate of the wrong one, learns it when reading.
+    // A client that trusts both CAs, but has a certificate from the wrong one, gets the error on its first read.
     let half = Tls::new(load(bundle(dir.path(), &["half"], &[&theirs, &ours])));
     let (caller, accepted) = meet(&half, &node).await;
     let mut byte = [0];
