@@ -1,15 +1,15 @@
-//! The cluster's own CA: makes it, renews it, and signs with it.
+//! Creates and renews the cluster's CA, and issues certificates with it.
 //!
 //! ```text
 //!             renew                          retire
 //! ┌────────┐ ───────► ┌────────────────────┐ ───────► ┌────────┐
 //! │ CA 1   │          │ CA 2, CA 1 trusted │          │ CA 2   │
-//! └────────┘          │ CA 1 vouches for 2 │          └────────┘
+//! └────────┘          │ CA 1 cross-signs 2 │          └────────┘
 //!                     └────────────────────┘
 //! ```
 //!
-//! In between, bundles present a certificate in which the former CA vouches for the new one, and trust both. So each of them gets
-//! along with every bundle from before and after, and machines can have theirs one by one.
+//! During a renewal, bundles trust both CAs and present the new CA's certificate cross-signed by the former CA. They are
+//! therefore compatible with both earlier and later bundles, and machines can be updated one at a time.
 
 use std::fmt;
 
@@ -31,16 +31,16 @@ use crate::secret::{self, read_credentials};
 
 /// Lifetime of a CA.
 const CA_DAYS: u32 = 3_650;
-/// Certificates begin so long ago, because the clocks of machines differ.
+/// The period by which certificates are backdated, to tolerate clock skew.
 const BACKDATED: Duration = Duration::HOUR;
 
-/// A CA with its private key, and during a renewal the former one without.
+/// A CA with its private key. During a renewal, it also holds the former CA's certificate.
 #[derive(Debug)]
 pub struct Authority {
     key: KeyPair,
     own: Facts,
     former: Option<Former>,
-    /// Credentials of the nodes for ZooKeeper. `None` for a CA that taskd did not make.
+    /// The nodes' ZooKeeper credentials. `None` for a CA that taskd did not create.
     credentials: Option<String>,
 }
 
@@ -48,31 +48,31 @@ pub struct Authority {
 #[derive(Clone, Debug)]
 struct Former {
     own: Facts,
-    /// The present CA's key, signed by the former CA.
+    /// The current CA's public key, signed by the former CA.
     cross: Facts,
 }
 
-/// Error for a file that does not have a CA.
+/// An error in reading a CA from a file.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NoAuthority {
-    /// The file cannot be read as key and certificates.
+    /// The file cannot be parsed as a key and certificates.
     #[error(transparent)]
     Unreadable(#[from] ReadError),
-    /// The certificate that belongs to the key may not sign others.
+    /// The certificate that matches the key is not a CA certificate.
     #[error("the certificate is not a CA certificate")]
     NotCa,
 }
 
-/// Error of making a certificate.
+/// An error in creating a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MakeError {
-    /// The CA's own certificate has ended, so that nobody would accept what it signs.
+    /// The CA's certificate has expired, so peers would reject the certificates that it signs.
     #[error("the CA expired on {0}")]
     Ended(String),
-    /// The key could not be drawn, or does not sign.
+    /// Key generation or signing failed.
     #[error("cannot create the certificate")]
     Signing(#[from] rcgen::Error),
-    /// The new certificate cannot be read again.
+    /// The new certificate cannot be parsed.
     #[error("cannot parse the newly created certificate")]
     Damaged,
     /// The CA's name cannot be reproduced as the issuer, so peers would not find the CA.
@@ -84,10 +84,10 @@ pub enum MakeError {
 }
 
 impl Authority {
-    /// Makes a CA.
+    /// Creates a CA.
     ///
     /// # Errors
-    /// Fails if the system has no random numbers.
+    /// Fails if the system's random number generator fails.
     pub fn new(now_ms: u64) -> Result<Self, MakeError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let own = facts(&ca(&key, now_ms).self_signed(&key)?)?;
@@ -95,16 +95,16 @@ impl Authority {
         Ok(Self { key, own, former: None, credentials: Some(credentials) })
     }
 
-    /// Reads a CA from what [`Authority::to_pem`] returned, or from a file with key and certificate of another one.
+    /// Reads a CA from the output of [`Authority::to_pem`], or from a file with the key and certificate of an external CA.
     ///
     /// # Errors
-    /// Fails if the file has no key, or no CA certificate that belongs to it.
+    /// Fails if the file has no key, or no matching CA certificate.
     pub fn read(file: &[u8]) -> Result<Self, NoAuthority> {
         let key = read_key(file)?;
         let (of_key, others): (Vec<_>, Vec<_>) =
             read(file)?.into_iter().partition(|one| belongs_to(&key, one));
         let (own, cross): (Vec<_>, Vec<_>) = of_key.into_iter().partition(|one| one.is_self_signed);
-        // A CA below another one has no certificate that it signed itself.
+        // An intermediate CA has no self-signed certificate.
         let own = own.into_iter().next().or_else(|| cross.first().cloned()).ok_or(ReadError::Mismatch)?;
         if !own.is_ca {
             return Err(NoAuthority::NotCa);
@@ -136,15 +136,15 @@ impl Authority {
         &self.own
     }
 
-    /// Returns the certificate of the CA before, which is still trusted. `None` outside of a renewal.
+    /// Returns the certificate of the former CA, which is still trusted. `None` unless a renewal is in progress.
     pub fn former(&self) -> Option<&Facts> {
         self.former.as_ref().map(|former| &former.own)
     }
 
-    /// Makes the next CA, for which this one vouches. The key of this one is not needed any more.
+    /// Creates the next CA, cross-signed by this one. This CA's key is no longer needed afterward.
     ///
     /// # Errors
-    /// Fails if the system has no random numbers.
+    /// Fails if the system's random number generator fails.
     pub fn renewed(&self, now_ms: u64) -> Result<Self, MakeError> {
         let next = Self::new(now_ms)?;
         let mut vouched = ca(&next.key, now_ms);
@@ -156,30 +156,30 @@ impl Authority {
         Ok(Self { former: Some(Former { own: self.own.clone(), cross }), credentials, ..next })
     }
 
-    /// Returns the credentials of the nodes for ZooKeeper. `None` for a CA that taskd did not make.
+    /// Returns the nodes' ZooKeeper credentials. `None` for a CA that taskd did not create.
     pub fn credentials(&self) -> Option<&str> {
         self.credentials.as_deref()
     }
 
-    /// Draws other credentials for ZooKeeper, which new bundles have from now on.
+    /// Generates new ZooKeeper credentials for all node bundles that are issued afterward.
     ///
     /// # Errors
-    /// Fails if the system has no random numbers.
+    /// Fails if the system's random number generator fails.
     pub fn with_new_credentials(self) -> Result<Self, MakeError> {
         let credentials = secret::draw().ok_or(rcgen::Error::RingUnspecified)?;
         Ok(Self { credentials: Some(credentials), ..self })
     }
 
-    /// Ends the trust in the CA before.
+    /// Stops trusting the former CA.
     #[must_use]
     pub fn retired(self) -> Self {
         Self { former: None, ..self }
     }
 
-    /// Makes a key and a certificate, which ends after `days` or with the CA.
+    /// Creates a key and a certificate that expires after `days`, or with the CA if that is earlier.
     ///
     /// # Errors
-    /// Fails if the CA has ended, or the system has no random numbers.
+    /// Fails if the CA has expired, its name cannot be reproduced, or the system's random number generator fails.
     pub fn issue(&self, to: &Participant, days: u32, now_ms: u64) -> Result<Issued, MakeError> {
         if self.own.not_after_ms <= now_ms {
             return Err(MakeError::Ended(day(self.own.not_after_ms)));
@@ -220,7 +220,7 @@ impl Authority {
         Ok(Issued { bundle, facts })
     }
 
-    /// Returns true if `bundle` is as this CA would make it now, its key and dates apart.
+    /// Returns true if `bundle` matches what this CA would issue now, apart from its key and dates.
     pub fn is_up_to_date(&self, bundle: &Bundle) -> bool {
         let prints = |certificates: &[Facts]| {
             let mut prints: Vec<_> = certificates.iter().map(|one| one.fingerprint.clone()).collect();
@@ -236,7 +236,7 @@ impl Authority {
             && prints(&bundle.trusted) == prints(&trusted)
     }
 
-    /// Adds what a participant needs beside its own certificate: the former CA's word for this one, and whom to trust.
+    /// Appends the trusted CA certificates and, during a renewal, the cross-signed certificate.
     fn append_certificates(&self, file: &mut String) {
         let mut add = |comment: String, one: &Facts| {
             let pem = one.to_pem();
@@ -257,7 +257,7 @@ impl Authority {
     }
 }
 
-/// A new certificate.
+/// A newly issued certificate.
 pub struct Issued {
     /// PEM file with everything that the participant needs, private key included.
     pub bundle: String,
@@ -266,13 +266,13 @@ pub struct Issued {
 }
 
 impl fmt::Debug for Issued {
-    /// Leaves the bundle out, because it has the private key.
+    /// Omits the bundle, because it contains the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").field("facts", &self.facts).finish_non_exhaustive()
     }
 }
 
-/// Returns the parameters of a CA. Its name is unique, since TLS finds CAs by their names.
+/// Returns the parameters of a CA. The name is unique, because TLS looks up CAs by name.
 fn ca(key: &KeyPair, now_ms: u64) -> CertificateParams {
     let [a, b, c, ..] = <[u8; 32]>::from(Sha256::digest(key.subject_public_key_info()));
     let mut wanted = lasting(CA_DAYS, now_ms);
@@ -297,7 +297,7 @@ fn facts(certificate: &rcgen::Certificate) -> Result<Facts, MakeError> {
     Facts::of(certificate.der()).ok_or(MakeError::Damaged)
 }
 
-/// Returns the second of `ms` since 1970; 1970 for what no calendar has.
+/// Converts `ms` since 1970 to a time in whole seconds. An out-of-range value becomes the Unix epoch.
 fn moment(ms: u64) -> OffsetDateTime {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)

@@ -1,4 +1,4 @@
-//! Bundles: key and certificates of one participant, sorted from one file or from three.
+//! Bundles: the key and certificates of one node or client, assembled from one or several files.
 
 use std::collections::HashSet;
 
@@ -14,25 +14,25 @@ use crate::key::{paired, read_key};
 pub struct Bundle {
     /// The private key. `Debug` does not print it.
     pub key: PrivateKeyDer<'static>,
-    /// The certificate that belongs to the key, and then those of CAs between it and the trusted ones: what TLS presents.
+    /// The chain that TLS presents: the certificate that matches the key, followed by the intermediates.
     pub chain: Vec<Facts>,
-    /// Self-signed certificates of CAs: whom they signed is trusted. Empty if the file has none.
+    /// The self-signed CA certificates, which are the trust anchors. Empty if the file has none.
     pub trusted: Vec<Facts>,
 }
 
 impl Bundle {
-    /// Sorts the contents of one PEM file that has everything. The order in the file does not matter.
+    /// Parses a PEM file that contains the key and all certificates, in any order.
     ///
     /// # Errors
-    /// Fails if the key or its certificate is missing, or anything is damaged.
+    /// Fails if the key or its certificate is missing, or a block is corrupt.
     pub fn read(file: &[u8]) -> Result<Self, ReadError> {
         Self::of(read_key(file)?, read(file)?)
     }
 
-    /// Sorts certificates by their relation to `key`.
+    /// Splits `certificates` into the chain of `key` and the trusted CAs.
     ///
     /// # Errors
-    /// Fails if none of the certificates belongs to the key.
+    /// Fails if no certificate matches the key.
     pub fn of(key: PrivateKeyDer<'static>, mut certificates: Vec<Facts>) -> Result<Self, ReadError> {
         // Vault lists the issuing CA twice.
         let mut seen = HashSet::new();

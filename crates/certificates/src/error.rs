@@ -1,27 +1,27 @@
-//! Why a file has no certificate or key that can be used.
+//! Errors in reading certificates and keys.
 
 use text::NotText;
 use thiserror::Error;
 
-/// Error for a file that cannot be read as certificates or as a private key.
+/// An error in reading a file as certificates or as a private key.
 ///
-/// The text follows "cannot read FILE: ", and ends with a hint. Commands in it take the file as standard input, so
-/// that they can be typed as they are.
+/// The message follows "cannot read FILE: " and ends with a hint. Commands in hints read the file from standard input, so that
+/// they can be run as printed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReadError {
     /// The file is empty, or has only white space.
     #[error("the file is empty")]
     Empty,
-    /// The file has one of the binary forms.
+    /// The file is in a binary format.
     #[error(transparent)]
     Binary(#[from] BinaryForm),
     /// The file is not text, or its encoding cannot be determined with certainty.
     #[error(transparent)]
     NotText(#[from] NotText),
-    /// The file is a text without any block.
+    /// The file is text, but contains no PEM block.
     #[error("not a PEM file: no -----BEGIN line found")]
     NoBlock,
-    /// A line that begins a block has lost hyphens, or a word processor has changed them.
+    /// A `BEGIN` line has too few hyphens, or a word processor has replaced them.
     #[error(
         "malformed PEM header on line {line}: expected -----BEGIN {label}-----, with five hyphens on each side"
     )]
@@ -31,7 +31,7 @@ pub enum ReadError {
         /// Label in the marker, such as `CERTIFICATE`.
         label: String,
     },
-    /// A block has no end.
+    /// A block has no matching `END` line.
     #[error("the {label} block on line {line} is truncated; copy the file again")]
     Cut {
         /// Line in which the block begins, counted from 1.
@@ -39,7 +39,7 @@ pub enum ReadError {
         /// Label of the block, such as `CERTIFICATE`.
         label: String,
     },
-    /// A block does not contain what its first line says.
+    /// A block cannot be decoded as the type that its label names.
     #[error("the {label} block on line {line} is corrupt; copy the file again")]
     Damaged {
         /// Line in which the block begins, counted from 1.
@@ -50,25 +50,25 @@ pub enum ReadError {
     /// A certificate is needed, and the file only has other blocks.
     #[error("expected a certificate, found {found}{}", instead_of_certificate(found))]
     NoCertificate {
-        /// The first block of the file, such as `PRIVATE KEY`.
+        /// The label of the file's first block, such as `PRIVATE KEY`.
         found: String,
     },
     /// A private key is needed, and the file only has other blocks.
     #[error("expected a private key, found {found}{}", instead_of_key(found))]
     NoKey {
-        /// The first block of the file, such as `CERTIFICATE`.
+        /// The label of the file's first block, such as `CERTIFICATE`.
         found: String,
     },
-    /// The private key needs a passphrase, which a program that starts by itself cannot type.
+    /// The private key requires a passphrase, which an unattended process cannot enter.
     #[error(
         "encrypted private keys are not supported; decrypt the key into a file that only its owner can read: \
          openssl pkey <FILE >KEY.pem"
     )]
     Encrypted,
-    /// There are several private keys, and nothing says which one is meant.
+    /// The file contains this number of different private keys, so the choice is ambiguous.
     #[error("the file contains {0} private keys; keep only the one that matches the certificate")]
     Keys(usize),
-    /// The private key has a form or a curve that taskd's TLS does not know.
+    /// The private key has an unsupported type or curve.
     #[error(
         "unsupported private key type; use RSA (2048, 3072 or 4096 bits), ECDSA (P-256 or P-384) or Ed25519"
     )]
@@ -84,15 +84,15 @@ pub enum ReadError {
     Mismatch,
 }
 
-/// A binary form in which certificates and keys are kept.
+/// A binary file format for certificates and keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BinaryForm {
-    /// One certificate.
+    /// A DER certificate.
     #[error(
         "the file is a DER certificate, not PEM; convert it with: openssl x509 -inform der <FILE >CERTIFICATE.pem"
     )]
     Certificate,
-    /// One private key.
+    /// A DER private key.
     #[error(
         "the file is a DER private key, not PEM; convert it with: openssl pkey -inform der <FILE >KEY.pem"
     )]
@@ -107,7 +107,7 @@ pub enum BinaryForm {
         "the file is a PKCS#7 bundle (.p7b), not PEM; convert it with: openssl pkcs7 -inform der -print_certs <FILE >CERTIFICATES.pem"
     )]
     Pkcs7,
-    /// A Java keystore of the old kind.
+    /// A legacy Java keystore.
     #[error(
         "the file is a Java keystore, not PEM; convert it with: keytool -importkeystore -srckeystore FILE -destkeystore STORE.p12 \
          -deststoretype pkcs12 && openssl pkcs12 -nodes <STORE.p12 >BUNDLE.pem"
@@ -115,7 +115,7 @@ pub enum BinaryForm {
     Jks,
 }
 
-/// Returns what to do about a file that has a block `found` in place of a certificate.
+/// Returns the hint for a file that has the block `found` instead of a certificate.
 fn instead_of_certificate(found: &str) -> &'static str {
     match found {
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {
@@ -127,7 +127,7 @@ fn instead_of_certificate(found: &str) -> &'static str {
     }
 }
 
-/// Returns what to do about a file that has a block `found` in place of a private key.
+/// Returns the hint for a file that has the block `found` instead of a private key.
 fn instead_of_key(found: &str) -> &'static str {
     match found {
         "CERTIFICATE" => "; specify the key file, or check whether the certificate and key files are swapped",

@@ -1,4 +1,4 @@
-//! What a certificate says.
+//! Parses certificates.
 
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
@@ -10,44 +10,44 @@ use x509_parser::x509::X509Name;
 use crate::error::ReadError;
 use crate::pem;
 
-/// What a certificate says about its owner, and what taskd decides by.
+/// The fields of a certificate that taskd uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// DNS names in lower case. Only these count: the name in `subject` is for people.
+    /// The DNS names, in lower case. Only these identify the owner; `subject` is for display.
     pub names: Vec<String>,
-    /// Beginning of its validity, in milliseconds since 1970.
+    /// The start of the validity period, in milliseconds since 1970.
     pub not_before_ms: u64,
-    /// End of its validity, in milliseconds since 1970.
+    /// The end of the validity period, in milliseconds since 1970.
     pub not_after_ms: u64,
-    /// True if it may sign other certificates.
+    /// Whether the certificate may sign other certificates.
     pub is_ca: bool,
-    /// True if its own key signed it. A CA certificate that another CA has signed is not self-signed.
+    /// Whether the certificate is signed with its own key. This is false for an intermediate CA.
     pub is_self_signed: bool,
-    /// Name of the owner, for people: the common name if there is one.
+    /// The owner's display name: the common name, if there is one.
     pub subject: String,
-    /// Name of the CA that signed it, for people.
+    /// The display name of the issuing CA.
     pub issuer: String,
-    /// Ends of a connection at which it may be used.
+    /// The TLS roles that the certificate permits.
     pub usages: Usages,
     /// SHA-256 of the certificate, as 64 hexadecimal digits.
     pub fingerprint: String,
-    /// The certificate itself, as TLS takes it.
+    /// The DER encoding of the certificate.
     pub der: CertificateDer<'static>,
 }
 
-/// Ends of a connection at which a certificate may be used. One that names no usage may be used at both.
+/// The TLS roles that a certificate permits. A certificate without an extended key usage permits both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usages {
-    /// It may accept connections.
+    /// Whether the certificate permits server authentication.
     pub server: bool,
-    /// It may open connections.
+    /// Whether the certificate permits client authentication.
     pub client: bool,
 }
 
-/// Reads every certificate of a PEM file, in the order of the file. Keys and other blocks are passed over.
+/// Reads all certificates of a PEM file, in file order. Skips keys and other blocks.
 ///
 /// # Errors
-/// Fails if there is no certificate, or one is damaged. The text names the cause and the remedy.
+/// Fails if there is no certificate, or one is corrupt. The message includes the cause and a hint.
 pub fn read(file: &[u8]) -> Result<Vec<Facts>, ReadError> {
     let blocks = pem::blocks(file)?;
     let certificates: Vec<_> = blocks
@@ -64,7 +64,7 @@ pub fn read(file: &[u8]) -> Result<Vec<Facts>, ReadError> {
 }
 
 impl Facts {
-    /// Reads one certificate in binary form (DER), such as TLS hands over. Returns `None` if it is none.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let names = match certificate.subject_alternative_name().ok()? {
@@ -94,7 +94,7 @@ impl Facts {
         })
     }
 
-    /// Returns true if the key of `ca` signed this certificate. Validity and usages are not looked at.
+    /// Returns true if the key of `ca` signed this certificate. Does not check the validity period or key usage.
     pub fn is_signed_by(&self, ca: &Facts) -> bool {
         match (x509_parser::parse_x509_certificate(&self.der), x509_parser::parse_x509_certificate(&ca.der)) {
             (Ok((_, own)), Ok((_, ca))) => signed_by(&own, &ca),
@@ -107,7 +107,7 @@ impl Facts {
         pem::encode(pem::CERTIFICATE, &self.der)
     }
 
-    /// Returns true if it has this DNS name. A name with a wildcard (`*.example.org`) is only itself.
+    /// Returns true if the certificate has this DNS name. A wildcard name such as `*.example.org` matches only literally.
     pub fn has_name(&self, wanted: &str) -> bool {
         self.names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
     }
@@ -116,7 +116,7 @@ impl Facts {
 fn signed_by(certificate: &X509Certificate<'_>, ca: &X509Certificate<'_>) -> bool {
     certificate.issuer().as_raw() == ca.subject().as_raw()
         && match certificate.verify_signature(Some(ca.public_key())) {
-            // Nothing here can check the signature, so the names decide. TLS refuses such a certificate anyway.
+            // The signature cannot be verified here, so matching names suffice. TLS rejects such a certificate anyway.
             Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm) => true,
             Err(_) => false,
         }

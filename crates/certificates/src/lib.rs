@@ -1,27 +1,27 @@
 //! Certificates for TLS between nodes, and for clients.
 //!
 //! ```text
-//! PEM file ──► read ──► Facts: names, validity, who signed it
+//! PEM file ──► read ──► Facts: names, validity, issuer
 //!         └──► Bundle::read ──► key, chain, trusted CAs
 //!                  ▲
 //! Authority ─issue─┘   one file for each participant
 //! ```
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `facts` | [`read`]: what the certificates of a file say |
-//! | `key` | [`read_key`], and whether a key belongs to a certificate |
+//! | `facts` | [`read`]: parses the certificates in a file |
+//! | `key` | [`read_key`], and whether a key matches a certificate |
 //! | `bundle` | [`Bundle`]: everything that one participant presents and trusts |
 //! | `chain` | [`Chain`]: the path from a certificate to a trusted CA, and its expiry |
-//! | `pkcs8` | converts the key encodings of other tools |
+//! | `pkcs8` | Conversion of the key encodings of other tools |
 //! | `authority` | [`Authority`]: the cluster's own CA, and its renewal without an outage |
 //! | `participant` | [`Participant`]: nodes and clients, and the names in their certificates |
-//! | `error` | [`ReadError`]: names the cause and the remedy |
-//! | `secret` | [`read_credentials`]: what lets a node into ZooKeeper |
-//! | `pem` | blocks of files, however these were saved or pasted |
+//! | `error` | [`ReadError`]: the cause and a hint |
+//! | `secret` | [`read_credentials`]: a node's ZooKeeper credentials |
+//! | `pem` | A PEM parser that tolerates editing and pasting |
 //!
-//! No IO happens here: files and the time are handed in. Only keys are drawn from the system's random numbers, since the library
-//! of cryptography takes no others.
+//! The crate performs no I/O: callers pass in file contents and the time. Only keys and secrets come from the system's random
+//! number generator, because the cryptography library accepts no other source.
 
 mod authority;
 mod bundle;
@@ -43,5 +43,5 @@ pub use key::{belongs_to, read_key};
 pub use participant::{ClientName, NoClientName, Participant, node_name};
 pub use secret::read_credentials;
 
-/// DNS name that the certificate of every node has, and no client's. Who calls a node checks this name and never the address.
+/// The DNS name in every node certificate, and in no client certificate. Callers verify this name, never the node's address.
 pub const NODE_NAME: &str = "node.taskd";

@@ -1,4 +1,4 @@
-//! Who gets a certificate, and the names in it.
+//! The owners of certificates, and their DNS names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,20 +9,20 @@ use thiserror::Error;
 
 use crate::NODE_NAME;
 
-/// Longest name that the subject of a certificate may have.
+/// The maximum length of the common name in a certificate's subject.
 const NAME_BYTES_MAX: usize = 64;
 
 /// A node or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Participant {
-    /// A node of the cluster, which accepts connections and opens them.
+    /// A cluster node, which both accepts and opens connections.
     Node(NodeId),
-    /// A person or a program, which only opens connections.
+    /// A user or an application, which only opens connections.
     Client(ClientName),
 }
 
 impl Participant {
-    /// Returns its name, which is that of its file too.
+    /// Returns the participant's name, which also names its bundle file.
     pub fn name(&self) -> &str {
         match self {
             Self::Node(id) => id.as_str(),
@@ -38,7 +38,7 @@ impl Participant {
         }
     }
 
-    /// Returns the DNS names of its certificate.
+    /// Returns the DNS names for the participant's certificate.
     pub fn dns_names(&self) -> Vec<String> {
         match self {
             Self::Node(id) => vec![NODE_NAME.to_owned(), node_name(id.as_str())],
@@ -53,26 +53,26 @@ impl fmt::Display for Participant {
     }
 }
 
-/// Returns the DNS name by which a certificate names the node `id`: the id itself, and `10.node.taskd` for the id `10`, because
-/// TLS takes a name whose last part is a number for a broken address.
+/// Returns the DNS name of the node `id` in its certificate. This is usually the ID itself. The ID `10` becomes `10.node.taskd`,
+/// because TLS treats a name with a numeric last label as a malformed IP address.
 pub fn node_name(id: &str) -> String {
     if DnsName::try_from(id).is_ok() { id.to_owned() } else { format!("{id}.{NODE_NAME}") }
 }
 
-/// Name of a client: a DNS name in lower case that no node has.
+/// A client's name: a lowercase DNS name that is not reserved for nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientName(String);
 
-/// Error for a text that cannot be a client's name.
+/// An error in parsing a client name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NoClientName {
-    /// The text is no DNS name.
+    /// The text is not a valid DNS name.
     #[error(
         "invalid certificate name {0:?}: expected up to {NAME_BYTES_MAX} letters, digits, '-' and '.', with a letter in \
          the last label, such as ada or ops.example.org"
     )]
     NotDns(String),
-    /// The name would let the client pose as a node.
+    /// The name would let the client impersonate a node.
     #[error("the name {0:?} is reserved for nodes; use `taskd cert node` to create a node certificate")]
     OfNodes(String),
 }

@@ -1,8 +1,7 @@
-//! Writes blocks of PEM files, and finds them, however the file was saved or pasted.
+//! Writes PEM blocks, and parses them regardless of how the file was saved or pasted.
 //!
-//! The PEM reader of `rustls-pki-types` cannot find the blocks. It requires each marker to start a line, reports no line numbers,
-//! and skips labels that it does not know, such as `ENCRYPTED PRIVATE KEY`, `TRUSTED CERTIFICATE` and that of a bundle's
-//! ZooKeeper credentials.
+//! The PEM reader of `rustls-pki-types` is not sufficient. It requires each marker to start a line, reports no line numbers, and
+//! skips unknown labels, such as `ENCRYPTED PRIVATE KEY`, `TRUSTED CERTIFICATE` and that of a bundle's ZooKeeper credentials.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
@@ -14,7 +13,7 @@ use crate::error::{BinaryForm, ReadError};
 
 /// Label of a certificate's block.
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
-/// Label of a private key's block, in the form that all kinds of keys have.
+/// The label of a PKCS#8 private key, which can be of any type.
 pub(crate) const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 const BEGIN: &str = "-----BEGIN ";
@@ -28,19 +27,19 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// One block between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
 pub(crate) struct Block {
-    /// What the block says that it is, such as `CERTIFICATE`.
+    /// The block's type, such as `CERTIFICATE`.
     pub(crate) label: String,
-    /// Line in which it begins, counted from 1.
+    /// The line on which the block begins, counted from 1.
     pub(crate) line: usize,
-    /// Its contents.
+    /// The decoded contents.
     pub(crate) der: Vec<u8>,
-    /// True if a passphrase is needed to read it.
+    /// Whether the block is protected by a passphrase.
     pub(crate) encrypted: bool,
 }
 
 impl Block {
     pub(crate) fn is_certificate(&self) -> bool {
-        // The others are old names, and what `openssl x509 -trustout` writes.
+        // The second label is obsolete, and `openssl x509 -trustout` writes the third.
         matches!(&*self.label, "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE")
     }
 
@@ -56,7 +55,7 @@ impl Block {
 /// Writes one block, in lines of 64 characters.
 pub(crate) fn encode(label: &str, der: &[u8]) -> String {
     let data = BASE64.encode(der);
-    // Base64 is ASCII, so that every byte is a character.
+    // Base64 is ASCII, so each byte is one character.
     let lines: String = data
         .as_bytes()
         .chunks(64)
@@ -65,17 +64,17 @@ pub(crate) fn encode(label: &str, der: &[u8]) -> String {
     format!("{BEGIN}{label}{HYPHENS}\n{lines}{END}{label}{HYPHENS}\n")
 }
 
-/// Returns the blocks of a file, at least one.
+/// Returns the blocks of a file. The result is never empty.
 ///
-/// Blocks are found by their markers and not by lines. So every end of line is accepted, and so are indentation, a key that an
-/// unquoted shell variable has put on one line, and line ends written as `\n`, as JSON has them.
+/// The parser searches for markers instead of splitting lines. It therefore accepts any line ending, indentation, a key that an
+/// unquoted shell variable has joined into one line, and newlines escaped as `\n`, as in JSON.
 pub(crate) fn blocks(file: &[u8]) -> Result<Vec<Block>, ReadError> {
     if let Some(form) = binary_form(file) {
         return Err(form.into());
     }
     let text = match text::decode(file.to_vec()) {
         Ok(decoded) => decoded.text,
-        // A page of text around the blocks may be in any encoding: the blocks are ASCII.
+        // The text around the blocks may be in any code page, because the blocks are ASCII.
         Err(NotText::CodePage { .. }) => String::from_utf8_lossy(file).into_owned(),
         Err(error) => return Err(error.into()),
     };
@@ -91,7 +90,7 @@ pub(crate) fn blocks(file: &[u8]) -> Result<Vec<Block>, ReadError> {
     if blocks.is_empty() { Err(without_blocks(&text)) } else { Ok(blocks) }
 }
 
-/// Reads the block whose label begins `text`. Returns it with the position after it.
+/// Parses the block whose label is at the start of `text`. Returns the block and the offset of its end.
 fn block(text: &str, line: usize) -> Result<(Block, usize), ReadError> {
     let first = text.lines().next().unwrap_or_default();
     let Some(label) = first.find(HYPHENS).map(|end| &first[..end]) else {
@@ -106,7 +105,7 @@ fn block(text: &str, line: usize) -> Result<(Block, usize), ReadError> {
         return Err(cut());
     }
     let body = text[begin..begin + length].replace("\\r", "").replace("\\n", "\n");
-    // Headers, such as `Proc-Type: 4,ENCRYPTED`, have a colon, which base64 has not.
+    // Headers, such as `Proc-Type: 4,ENCRYPTED`, contain a colon, which base64 never does.
     let (headers, data): (Vec<_>, Vec<_>) = body.lines().partition(|line| line.contains(':'));
     let data: String = data.into_iter().flat_map(str::chars).filter(|c| !c.is_whitespace()).collect();
     let block = Block {
@@ -119,7 +118,7 @@ fn block(text: &str, line: usize) -> Result<(Block, usize), ReadError> {
     Ok((block, begin + length + end.len()))
 }
 
-/// Returns why a text has no block.
+/// Returns the error for a text that contains no block.
 fn without_blocks(text: &str) -> ReadError {
     if text.trim().is_empty() {
         return ReadError::Empty;
@@ -136,7 +135,7 @@ fn line_of(text: &str, at: usize) -> usize {
     1 + text[..at].bytes().filter(|byte| *byte == b'\n').count()
 }
 
-/// Returns the binary form that `file` has, if it is one that certificates and keys are kept in.
+/// Detects the common binary formats for certificates and keys.
 fn binary_form(file: &[u8]) -> Option<BinaryForm> {
     /// The object identifier of signed data, 1.2.840.113549.1.7.2.
     const SIGNED_DATA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02";
@@ -144,14 +143,14 @@ fn binary_form(file: &[u8]) -> Option<BinaryForm> {
     if file.starts_with(b"\xfe\xed\xfe\xed") || file.starts_with(b"\xce\xce\xce\xce") {
         return Some(BinaryForm::Jks);
     }
-    // Everything else is one sequence, and its first element tells which.
+    // Each other format is a single ASN.1 sequence, and its first element identifies the format.
     let (_, sequence) = Any::from_der(file).ok().filter(|(_, any)| any.header.is_constructed())?;
     match sequence.data {
         [2, 1, 3, ..] => Some(BinaryForm::Pkcs12),
-        // Versions: 0 of PKCS#8 and PKCS#1, 1 of SEC1 and of PKCS#8 with the public key.
+        // The version is 0 for PKCS#8 and PKCS#1, and 1 for SEC1 and for PKCS#8 with a public key.
         [2, 1, 0 | 1, ..] => Some(BinaryForm::Key),
         data if data.starts_with(SIGNED_DATA) => Some(BinaryForm::Pkcs7),
-        // An encrypted key begins with two sequences as well, but is no certificate.
+        // An encrypted key also begins with two sequences, so parse the file to be sure.
         [0x30, ..] if x509_parser::parse_x509_certificate(file).is_ok() => Some(BinaryForm::Certificate),
         _ => None,
     }

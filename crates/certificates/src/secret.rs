@@ -1,20 +1,20 @@
-//! The secret with which nodes prove themselves to ZooKeeper. It travels in their bundles, so that one file is all that a node needs.
+//! The secret with which nodes authenticate to ZooKeeper. It is stored in their bundles, so that a node needs only one file.
 
 use ring::rand::SystemRandom;
 
 use crate::pem;
 
-/// Label of its block.
+/// The label of the secret's PEM block.
 const LABEL: &str = "TASKD COORDINATION CREDENTIALS";
 
-/// Draws credentials that nobody can guess: `SCHEME:USER:PASSWORD`, as ZooKeeper has them. `None` if the system has no random numbers.
+/// Generates random credentials in ZooKeeper's `SCHEME:USER:PASSWORD` format. `None` if the random number generator fails.
 pub(crate) fn draw() -> Option<String> {
     let random: [u8; 16] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
     let password = text::hex(&random);
     Some(format!("digest:taskd:{password}"))
 }
 
-/// Returns the block with the credentials.
+/// Encodes the credentials as a PEM block.
 pub(crate) fn block(credentials: &str) -> String {
     format!(
         "# ZooKeeper credentials, shared by all nodes (see coordination.auth_file)\n{}",
@@ -22,8 +22,8 @@ pub(crate) fn block(credentials: &str) -> String {
     )
 }
 
-/// Returns the credentials for ZooKeeper in a node's bundle, `SCHEME:CREDENTIALS`. `None` if the file has none: those of clients do
-/// not, nor those that somebody else's CA made.
+/// Returns the ZooKeeper credentials in a node's bundle, as `SCHEME:CREDENTIALS`. `None` if the file has none, as with client
+/// bundles and bundles from an external CA.
 pub fn read_credentials(file: &[u8]) -> Option<String> {
     let blocks = pem::blocks(file).ok()?;
     let found = blocks.into_iter().find(|block| block.label == LABEL)?;

@@ -1,4 +1,4 @@
-//! What the CA signs: who accepts it, also while the CA is renewed, and what OpenSSL says about it.
+//! Checks that rustls and OpenSSL accept issued certificates, including during a CA renewal.
 
 use certificates::{Authority, Bundle, MakeError, Participant};
 use clock::{BootClock, Clock as _};
@@ -21,7 +21,7 @@ fn client(ca: &Authority, name: &str) -> String {
     ca.issue(&Participant::Client(name.parse().unwrap()), 365, now()).unwrap().bundle
 }
 
-/// Returns the CA as a later command finds it.
+/// Returns the CA after a round trip through its PEM file.
 fn stored(ca: &Authority) -> Authority {
     Authority::read(ca.to_pem().as_bytes()).unwrap()
 }
@@ -34,7 +34,7 @@ fn nodes_and_clients_connect_to_nodes_and_nobody_to_a_client() {
         assert_eq!(connect(caller, called), Ok(()));
     }
     assert!(matches!(connect(&n1, &ada), Err(Error::InvalidCertificate(_))));
-    // A node of another cluster, whose CA is as good.
+    // A node of another cluster, with an equally valid CA.
     let stranger = node(&Authority::new(now()).unwrap(), "n1");
     assert!(connect(&stranger, &n1).is_err() && connect(&n1, &stranger).is_err());
 }
@@ -51,7 +51,7 @@ fn a_renewal_of_the_ca_parts_nobody_until_the_former_one_is_retired_everywhere()
     for (from, callers) in rounds.iter().enumerate() {
         for (to, [called, _]) in rounds.iter().enumerate() {
             for caller in callers {
-                // Only who missed the whole first round is a stranger to those of the second one.
+                // Only bundles from before the renewal and from after the retirement are incompatible.
                 let expected = from.abs_diff(to) < 2;
                 assert_eq!(connect(caller, called).is_ok(), expected, "from round {from} to {to}");
             }
@@ -82,7 +82,7 @@ fn nothing_outlives_the_ca() {
     assert_eq!(issued.facts.not_after_ms, ca.certificate().not_after_ms);
     assert_eq!(issued.facts.not_before_ms, (now / 1_000 - 3_600) * 1_000);
     assert!(matches!(ca.issue(&to, 365, now + 11 * DAY_MS), Err(MakeError::Ended(_))));
-    // It can still be renewed, and what vouches for the next one ends with it.
+    // The CA can still be renewed, and the cross-signed certificate expires with it.
     let next = ca.renewed(now).unwrap();
     let bundle = Bundle::read(node(&next, "n1").as_bytes()).unwrap();
     assert_eq!(bundle.chain[1].not_after_ms, ca.certificate().not_after_ms);

@@ -1,4 +1,4 @@
-//! Certificates beside OpenSSL, which makes them, checks them, and converts them.
+//! Interoperability tests that use OpenSSL to create, verify and convert certificates.
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it stands, in its helpers too")]
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Runs a shell script in `dir` and returns what it printed. Its first failure ends it.
+/// Runs a shell script in `dir` and returns its standard output. Panics if a command fails.
 pub(crate) fn sh(dir: &Path, script: &str) -> String {
     let output = Command::new("bash").args(["-euc", script]).current_dir(dir).output().expect("sh runs");
     let (printed, errors) =

@@ -1,4 +1,4 @@
-//! The lines by which `docs/guides/tls.md` makes certificates with OpenSSL.
+//! Tests the OpenSSL commands in `docs/guides/tls.md`.
 
 use crate::openssl::sh;
 use crate::tls::connect;
@@ -18,7 +18,7 @@ fn a_pki_made_by_openssl_as_the_page_says_connects() {
 #[test]
 fn the_page_has_the_same_lines() {
     let page = include_str!("../../../../docs/guides/tls.md");
-    // Each block that makes certificates, whichever section has it.
+    // Check every code block that creates certificates, in any section.
     for block in page.split("```sh\n").skip(1).filter(|block| block.starts_with("# A CA")) {
         assert!(block.starts_with(LINES), "docs/guides/tls.md and docs/examples/own-pki.sh differ");
     }

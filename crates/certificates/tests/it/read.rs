@@ -1,4 +1,4 @@
-//! What OpenSSL makes and people paste is read, or refused with the cause.
+//! Files that OpenSSL creates or that users paste are either parsed or rejected with their cause.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::openssl::sh;
 
-/// A CA with the key `KEY` of `openssl genpkey`, and a node's certificate that it signed.
+/// Creates a CA and a node certificate signed by it. `key` holds the arguments for `openssl genpkey`.
 fn pki(key: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let script = r"
@@ -61,7 +61,7 @@ fn a_certificate_of_any_common_kind_says_what_it_is() {
         let sum = sh(dir.path(), "openssl x509 -outform der -in n1.pem | sha256sum");
         assert!(sum.starts_with(&node.fingerprint), "{sum}");
 
-        // PKCS#8, and the older form of the kind, which Ed25519 has not.
+        // Test PKCS#8 and the key type's traditional format, which Ed25519 lacks.
         let key = read_key(&file(&dir, "n1.key")).unwrap();
         assert!(belongs_to(&key, &node) && !belongs_to(&key, &ca), "{kind}");
         if kind != "-algorithm ED25519" {
@@ -169,7 +169,7 @@ fn other_files_are_refused_with_their_kind_and_the_way_to_convert_them() {
         ReadError::NoKey { found: "CERTIFICATE".into() }
     );
 
-    // The commands that the texts name do what they say.
+    // The conversion commands in the error messages work.
     for name in ["n1.der", "n1.p12", "n1.p7b", "n1.p7"] {
         let said = error_of(&dir, name).to_string();
         let (_, command) = said.split_once("convert it with: ").unwrap();

@@ -10,8 +10,8 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, Error, RootCertStore, ServerConfig, ServerConnection,
 };
 
-/// Connects the owner of `caller` to the node of `node`, as taskd does it: both show their certificate, and the caller wants a
-/// certificate with the name that all nodes have.
+/// Performs a handshake between two bundles as taskd does: both present their certificates, and the caller requires the name that
+/// all nodes share.
 pub(crate) fn connect(caller: &str, node: &str) -> Result<(), Error> {
     let [caller, node] = [caller, node].map(|file| Bundle::read(file.as_bytes()).unwrap());
     #[expect(deprecated, reason = "the tests need no post-quantum key exchange, and ring has none")]
@@ -34,7 +34,7 @@ pub(crate) fn connect(caller: &str, node: &str) -> Result<(), Error> {
     let mut client: Connection =
         ClientConnection::new(Arc::new(client), NODE_NAME.try_into().unwrap()).unwrap().into();
     client.writer().write_all(b"hello").unwrap();
-    // Two ways there and back are enough for a handshake and the message.
+    // A few round trips are enough for the handshake and the message.
     for _ in 0..4 {
         pass(&mut client, &mut server)?;
         pass(&mut server, &mut client)?;
