@@ -1,4 +1,4 @@
-//! The user at the other end of a connection.
+//! The identity of a connection's peer.
 
 use std::ffi::CString;
 use std::fmt;
@@ -8,57 +8,58 @@ use nix::unistd::{Gid, Group, Uid, geteuid, getgrouplist};
 
 use crate::OVERFLOW_USER;
 
-/// Process at the other end of a connection, as far as it is known.
+/// The identity of a connection's peer, as far as it is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// A user of this machine, as the kernel reports it.
     User(User),
-    /// A process on another machine, about which this machine's kernel knows nothing.
+    /// A process on another machine, which the local kernel cannot identify.
     Elsewhere(IpAddr),
-    /// A process whose user the kernel does not tell, for example because it has closed the connection.
+    /// A process whose user the kernel does not report, for example because it has closed the connection.
     Unknown,
-    /// A caller on any machine that has proved itself by the bearer token of this name.
+    /// A caller on any machine that authenticated with the bearer token of this name.
     Token(String),
-    /// A caller on any machine that has proved itself by a certificate with these DNS names, in lower case. The first one is used to
-    /// name the caller.
+    /// A caller on any machine that authenticated with a certificate for these lowercase DNS names. The first is its display
+    /// name.
     Certificate(Vec<String>),
 }
 
 /// A user of this machine with its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The user's number.
+    /// The user ID.
     pub id: u32,
-    /// The user's name; none if the machine has no name for the number.
+    /// The user name, or `None` if the ID has no name on this machine.
     pub name: Option<String>,
-    /// Numbers of the user's groups.
+    /// The IDs of the user's groups.
     pub groups: Vec<u32>,
     /// Names of the user's groups.
     pub group_names: Vec<String>,
-    /// False if the machine could not tell the name or the groups. Whoever may be denied by them is denied then.
+    /// Whether the lookup of the name and groups succeeded. If not, the user is denied whenever the rules deny any user name or
+    /// group.
     pub complete: bool,
 }
 
 impl User {
-    /// Returns a user of which only the number is known.
+    /// Returns a user of which only the ID is known.
     pub const fn unnamed(id: u32) -> Self {
         Self { id, name: None, groups: Vec::new(), group_names: Vec::new(), complete: false }
     }
 
-    /// Returns root, for which no directory service is asked: it has to get in when that one fails.
+    /// Returns root without querying a directory service, so that root retains access when that service fails.
     pub fn root() -> Self {
         let root = "root".to_owned();
         Self { id: 0, name: Some(root.clone()), groups: vec![0], group_names: vec![root], complete: true }
     }
 
-    /// Looks up the name and the groups of a user. Blocks: the machine may ask a directory service.
+    /// Looks up the name and groups of a user. Blocks, because the lookup may query a directory service.
     pub fn look_up(id: u32) -> Self {
         if id == 0 {
             return Self::root();
         }
         let found = match nix::unistd::User::from_uid(Uid::from_raw(id)) {
             Ok(Some(found)) => found,
-            // A container's user may have a number only.
+            // A user in a container may have only an ID.
             Ok(None) => return Self { complete: true, ..Self::unnamed(id) },
             Err(_) => return Self::unnamed(id),
         };
@@ -75,21 +76,21 @@ impl User {
     }
 }
 
-/// Returns the effective user of this process. `None` if the kernel reports other users by the same number, as it does in a user
-/// namespace that does not know them.
+/// Returns the effective user ID of this process. `None` if the kernel reports the same ID for other users, as it does for users
+/// that the user namespace does not map.
 pub fn own_user() -> Option<u32> {
     let user = geteuid().as_raw();
     let knows_everybody = || std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| is_complete(&map));
     (user != OVERFLOW_USER || knows_everybody()).then_some(user)
 }
 
-/// Returns whether a user namespace with this `uid_map` has a number for every user.
+/// Returns whether this `uid_map` maps every user ID.
 fn is_complete(map: &str) -> bool {
     let lengths = map.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
     lengths.sum::<u64>() == u64::from(u32::MAX)
 }
 
-/// Writes the caller as access rules name it: `user:ada`.
+/// Formats the caller in the syntax of the access rules, such as `user:ada`.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

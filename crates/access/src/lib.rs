@@ -1,22 +1,22 @@
-//! Access rules: who opened a connection, and which [`Role`] that gives them.
+//! Access rules: identifies the caller of a connection and determines its [`Role`].
 //!
 //! ```text
-//! connection ──► owner of the other end ──► Caller ──► Rules (access.toml) ──► Role
+//! connection ──► owner of the peer socket ──► Caller ──► Rules (access.toml) ──► Role
 //!                (SO_PEERCRED, SOCK_DIAG)
 //! ```
 //!
-//! | module | contents |
+//! | Module | Contents |
 //! |---|---|
-//! | `owner` | asks the kernel which user owns the other end of a connection on this machine |
-//! | `caller` | [`Caller`]: the user with its groups, or why nobody is known |
+//! | `owner` | Queries the kernel for the user that owns the peer socket of a local connection |
+//! | `caller` | [`Caller`]: the user and its groups, or the reason why the user is unknown |
 //! | `principal` | [`Principal`]: an entry of the rules, such as `user:ada` or `group:ops` |
 //! | `grants` | [`Grants`]: the kinds of worker tasks that a caller can run or submit, and the jobs that it can start |
-//! | `rules` | [`Rules`]: reads `access.toml`, and answers with a role |
-//! | `relay` | [`Relay`]: local proxies, whose clients must not get the access of their users |
-//! | `values` | parses the values in that file |
-//! | `token` | bearer tokens, which prove a caller from wherever |
+//! | `rules` | [`Rules`]: parses `access.toml`, and maps callers to roles |
+//! | `relay` | [`Relay`]: local proxies, whose clients must not inherit the access of the proxy's user |
+//! | `values` | Parses the values in that file |
+//! | `token` | Bearer tokens, which authenticate a caller on any machine |
 //!
-//! The crate decides and asks the kernel; it refuses nothing itself.
+//! The crate only identifies callers and evaluates the rules. Other crates enforce the result.
 
 mod caller;
 mod grants;
@@ -37,6 +37,6 @@ pub use role::Role;
 pub use rules::{AccessError, Rules};
 pub use token::{BadToken, new_token};
 
-/// User id that the kernel reports for users that have none in this user namespace (`/proc/sys/kernel/overflowuid`). On most
-/// machines it is also the id of `nobody`, so it never identifies anybody.
+/// The user ID that the kernel reports for users that this user namespace does not map (`/proc/sys/kernel/overflowuid`). On most
+/// machines it is also the ID of `nobody`, so it never identifies a user.
 pub const OVERFLOW_USER: u32 = 65_534;

@@ -1,7 +1,7 @@
-//! The kernel's word on who owns the other end of a TCP connection.
+//! Queries the kernel for the owner of a TCP connection's peer socket.
 //!
-//! An exact `SOCK_DIAG` query needs no privileges. The answer counts only for a socket that still belongs to a process, that is, one
-//! with an inode: for an end that was closed, the kernel reports user 0.
+//! An exact `SOCK_DIAG` query needs no privileges. The result is valid only for a socket that still belongs to a process, that
+//! is, one with an inode. For a closed socket, the kernel reports user 0.
 
 use std::fs::File;
 use std::io;
@@ -23,37 +23,37 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 
-/// Upper bound on waiting for the kernel's answer, in seconds. The kernel answers while the question is sent.
+/// The timeout for the kernel's response, in seconds. The kernel normally responds during the `send` call.
 const ANSWER_WITHIN_S: i64 = 1;
 
-/// Size of the buffer for an answer about one socket, which has less than 300 bytes.
+/// The size of the response buffer. A response for one socket has less than 300 bytes.
 const ANSWER_BYTES: usize = 4 * 1024;
 
-/// Process that opened a connection, as far as this machine's kernel knows it.
+/// The process that opened a connection, as reported by the local kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opener {
     /// A process of this user on this machine.
     User(u32),
     /// A process on another machine, or in another network namespace.
     Elsewhere,
-    /// A process on this machine that has closed its end of the connection, or whose user the kernel does not tell.
+    /// A local process that has closed its socket, or whose user the kernel does not report.
     Unknown,
 }
 
-/// Returns who opened the connection of an accepted socket, which has the addresses `local` and `remote` and the inode `inode`. Takes
-/// some 100 µs.
+/// Identifies the peer of the accepted socket with the addresses `local` and `remote` and the inode `inode`. Takes about 100 µs.
 ///
 /// # Errors
-/// The kernel does not answer such questions. Treat the caller as [`Opener::Unknown`] then.
+/// The kernel does not support the query. Treat the caller as [`Opener::Unknown`] in that case.
 pub fn opener(local: SocketAddr, remote: SocketAddr, inode: u64) -> io::Result<Opener> {
     let theirs = find(remote, local)?.map(|found| found.header);
     if let Some(theirs) = theirs.filter(|theirs| theirs.inode != 0 && CONNECTED.contains(&theirs.state)) {
-        // If this connection were over, another process could have got its port, and the answer would be about that one.
+        // If this connection has been closed, another process may have reused its port, and the result would describe that
+        // process.
         let ours = find(local, remote)?;
         let alive = ours.is_some_and(|ours| u64::from(ours.header.inode) == inode & u64::from(u32::MAX));
         return Ok(if alive { Opener::User(theirs.uid) } else { Opener::Unknown });
     }
-    // Somebody on this machine could send a request and close the connection before the question above.
+    // A local process could have sent a request and closed the connection before the query above.
     Ok(if is_own(remote.ip().to_canonical())? { Opener::Unknown } else { Opener::Elsewhere })
 }
 
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_closed_end_is_nobodys() {
         let (near, accepted) = pair("127.0.0.1", "127.0.0.1");
-        // As `nc -N` does, which waits for the answer.
+        // `nc -N` does this, and then waits for the response.
         near.shutdown(Shutdown::Write).unwrap();
         assert_eq!(opener_of(&accepted), Opener::User(getuid().as_raw()), "half closed");
         drop(near);
@@ -202,7 +202,7 @@ mod tests {
         let first = TcpStream::from(first);
         let port = first.local_addr().unwrap();
         let accepted = listener.accept().unwrap().0;
-        // Closed by a reset, so that the port is free at once.
+        // Close with a reset, so that the port is free immediately.
         socket2::SockRef::from(&first).set_linger(Some(std::time::Duration::ZERO)).unwrap();
         drop(first);
         let second = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();

@@ -7,13 +7,13 @@ use crate::Caller;
 /// User, group, certificate or token that an access rule names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 pub enum Principal {
-    /// Every user of this machine: `user:*`.
+    /// Every local user: `user:*`.
     #[strum(to_string = "user:*")]
     Everybody,
-    /// A user of this machine, by name or number: `user:ada`.
+    /// A local user, by name or ID: `user:ada`.
     #[strum(to_string = "user:{0}")]
     User(String),
-    /// The members of a group of this machine, by name or number: `group:ops`.
+    /// The members of a local group, by name or ID: `group:ops`.
     #[strum(to_string = "group:{0}")]
     Group(String),
     /// A certificate with this DNS name: `cert:ops.example.org`.
@@ -27,13 +27,13 @@ pub enum Principal {
 /// Kinds of principals, as they are written before the colon.
 const KINDS: [&str; 4] = ["user", "group", "cert", "token"];
 
-/// Reason why a text names no principal.
+/// An error in parsing a principal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NoPrincipal(String);
 
 impl Principal {
-    /// Returns true if `caller` is meant by this entry.
+    /// Returns true if this entry matches `caller`.
     pub fn matches(&self, caller: &Caller) -> bool {
         let user = match caller {
             Caller::User(user) => user,
@@ -83,7 +83,7 @@ impl FromStr for Principal {
         if name.contains(' ') && !matches!(kind.as_str(), "user" | "group") {
             return wrong("only user and group names can contain spaces");
         }
-        // Accepted as one name, a list would match no caller, and so deny none.
+        // A list that was accepted as a single name would match no caller, and so would silently deny none.
         if name.contains(", ") {
             return wrong("use a separate entry for each name");
         }
@@ -95,7 +95,7 @@ impl FromStr for Principal {
             "user" if name == "*" => Self::Everybody,
             "user" => Self::User(name),
             "group" => Self::Group(name),
-            // DNS names have no case.
+            // DNS names are case-insensitive.
             "cert" => Self::Certificate(name.to_ascii_lowercase()),
             _ => Self::Token(name),
         })

@@ -1,5 +1,5 @@
-//! Finds local programs that open connections on behalf of their clients. The kernel attributes such a connection to the program's
-//! user.
+//! Detects local processes that open connections on behalf of their clients. The kernel attributes such a connection to the user
+//! of that process.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::rules::Rules;
 /// HTTP proxies that add nothing to a request by default. That includes nginx since version 1.29.7.
 const SILENT_PROXIES: [&str; 3] = ["envoy", "haproxy", "nginx"];
 
-/// Other programs that can copy a connection unchanged. The kernel shortens `systemd-socket-proxyd` to 15 bytes.
+/// Other relays that can forward a connection unchanged. The kernel truncates the name `systemd-socket-proxyd` to 15 bytes.
 const TCP_RELAYS: [&str; 7] = ["ncat", "redir", "rinetd", "socat", "stunnel", "stunnel4", "systemd-socket-"];
 
 /// Accounts that run only proxies. They are recognized even if their processes are hidden.
@@ -35,7 +35,7 @@ fn is_from_group(local: SocketAddr, remote: SocketAddr, dirs: impl Iterator<Item
     !ids.is_empty() && control_group(local, remote).is_some_and(|id| ids.contains(&id))
 }
 
-/// Returns the control group of the service that distributions install for a program.
+/// Returns the control group of the service that distributions install for `program`.
 fn service(program: &str) -> String {
     format!("/system.slice/{program}.service")
 }
@@ -47,7 +47,7 @@ pub struct Relay {
     pub pid: u32,
     /// The ID of the effective user.
     pub user: u32,
-    /// The name of the program.
+    /// The name of the executable.
     pub program: &'static str,
 }
 
@@ -64,7 +64,7 @@ impl Relay {
         })
     }
 
-    /// Returns true if the program is an HTTP proxy whose requests can look like direct ones.
+    /// Returns true if the process is an HTTP proxy whose requests can be indistinguishable from direct ones.
     pub fn is_silent_proxy(&self) -> bool {
         SILENT_PROXIES.contains(&self.program)
     }

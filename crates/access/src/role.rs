@@ -4,12 +4,12 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::Display)]
 #[strum(serialize_all = "snake_case")]
 pub enum Role {
-    /// The caller may do nothing.
+    /// The caller has no rights.
     Denied,
-    /// The caller may look at the cluster and see that tasks run and how they end, but no task's content.
+    /// The caller may view the cluster and the states and outcomes of tasks, but not their content.
     Reader,
-    /// The caller may also submit tasks, and change and read those that are its own.
+    /// The caller may also submit tasks, and read and modify its own.
     Submitter,
-    /// The caller may do everything.
+    /// The caller has all rights.
     Operator,
 }

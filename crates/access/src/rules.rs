@@ -18,7 +18,6 @@ const BYTES_MAX: usize = 1 << 20;
 /// Upper bound on an error message, in bytes. Messages quote values of any length.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 
-/// Keys of the file, for suggestions.
 const KEYS: [&str; 8] = ["operator", "submitter", "reader", "denied", "token", "user", "group", "cert"];
 
 /// Access rules: the role and the grants of each caller.
@@ -32,33 +31,33 @@ pub struct Rules {
     grants: BTreeMap<Principal, Grants>,
 }
 
-/// Reasons why a file of access rules cannot be used.
+/// An error in loading the access rules.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     /// The file cannot be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
     /// The file's content is not valid.
     #[error("{}{}: {message}", path.display(), line.map(|line| format!(", line {line}")).unwrap_or_default())]
     Invalid {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// Line of the error, counted from 1, if it has one.
         line: Option<usize>,
-        /// The error and its remedy.
+        /// The error message, including a hint.
         message: String,
     },
 }
 
 impl Rules {
-    /// Returns the rules of a node that has no file and is not open: `root` and the node's own user may do everything, other users
-    /// of the machine may look.
+    /// Returns the rules for a node that has no access file and is not open. `root` and the daemon's user are operators, and
+    /// other local users are readers.
     pub fn private(own_user: u32) -> Self {
         let operator = [0, own_user].map(|id| Principal::User(id.to_string()));
         Self { operator: operator.into(), reader: [Principal::Everybody].into(), ..Self::default() }
@@ -67,7 +66,7 @@ impl Rules {
     /// Reads the rules from the file at `path`.
     ///
     /// # Errors
-    /// The file is missing or not valid; the error names the line and the remedy.
+    /// The file is missing or invalid. The error includes the line and a hint.
     pub fn load(path: &Path) -> Result<Self, AccessError> {
         let text = text::read_utf8(path, BYTES_MAX).map_err(|error| match error {
             Unreadable::Io(source) => AccessError::Unreadable { path: path.to_owned(), source },
@@ -80,7 +79,7 @@ impl Rules {
         })
     }
 
-    /// Reads the rules from the text of a file. The error is its line, counted from 1, and a message.
+    /// Parses the text of an access file. An error consists of the line, counted from 1, and a message.
     pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
         let line_at = |at: usize| {
             1 + text.as_bytes()[..at.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
@@ -156,7 +155,7 @@ impl Rules {
         Ok(())
     }
 
-    /// Returns the role of `caller`. A denied caller has no other role, whatever else names it.
+    /// Returns the role of `caller`. A `denied` entry overrides all other entries.
     pub fn role(&self, caller: &Caller) -> Role {
         let named = |entries: &BTreeSet<Principal>| entries.iter().any(|entry| entry.matches(caller));
         match () {
@@ -190,7 +189,7 @@ impl Rules {
         self.denies(caller) || may_be_denied
     }
 
-    /// Returns true if the rules deny `caller` by an entry, whatever other entries say.
+    /// Returns true if a `denied` entry matches `caller`, regardless of other entries.
     pub fn denies(&self, caller: &Caller) -> bool {
         self.denied.iter().any(|entry| entry.matches(caller))
     }
@@ -201,15 +200,15 @@ impl Rules {
         roles.chain(self.grants.keys()).any(|entry| *entry != Principal::Everybody && entry.matches(caller))
     }
 
-    /// Returns true if somebody may submit tasks without being an operator.
+    /// Returns true if any submitter entry is not also an operator entry.
     pub fn has_submitters(&self) -> bool {
         self.submitter.iter().any(|entry| !self.operator.contains(entry))
     }
 
-    /// Returns the caller who presents the bearer token `secret` at `now_ms`, in milliseconds since 1970.
+    /// Authenticates the bearer token `secret` at `now_ms`, in milliseconds since 1970.
     ///
     /// # Errors
-    /// No token of the rules has this secret, or it has expired.
+    /// No token in the rules has this secret, or the token has expired.
     pub fn bearer(&self, secret: &str, now_ms: u64) -> Result<Caller, BadToken> {
         let sha256 = token::hash(secret);
         let (name, token) =
@@ -240,7 +239,7 @@ impl Rules {
         named.map(Principal::to_string).collect()
     }
 
-    /// Returns a short hash of the rules, by which nodes notice that theirs differ. Order and comments do not change it.
+    /// Returns a short hash of the rules, which nodes compare to detect differences. Order and comments do not affect it.
     pub fn fingerprint(&self) -> String {
         let mut hash = Sha256::new();
         for entries in [&self.operator, &self.submitter, &self.reader, &self.denied] {

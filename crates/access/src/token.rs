@@ -1,4 +1,4 @@
-//! Bearer tokens: secrets that prove a caller, of which the rules hold only the hashes.
+//! Bearer tokens: secrets that authenticate a caller. The rules store only their hashes.
 
 use std::fmt;
 
@@ -8,38 +8,38 @@ use jiff::{Timestamp, ToSpan as _};
 use sha2::{Digest, Sha256};
 use text::hex;
 
-/// Start of every token, by which people and scanners for leaked secrets recognize one.
+/// The prefix of every token, which makes tokens recognizable to users and secret scanners.
 const PREFIX: &str = "taskd_";
 
-/// A bearer token as the file of access rules holds it.
+/// A bearer token's entry in the access rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     sha256: String,
-    /// Time from which the token is not valid any more, with the text that says it in the file.
+    /// The expiry time, and its original text in the file.
     expires: Option<(Timestamp, String)>,
 }
 
-/// Reasons why a bearer token is refused.
+/// The reason why a bearer token is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     /// No token of the rules has this secret.
     #[error("unknown token; check that access.file on every node contains its [token.NAME] table")]
     Unknown,
-    /// The token is too old.
+    /// The token has expired.
     #[error("token {name} has expired ({expired}); create a new one with taskd token new {name}")]
     Expired {
         /// The token's name.
         name: String,
-        /// Date of the end, as the file says it.
+        /// The expiry date, as written in the file.
         expired: String,
     },
 }
 
 impl Token {
-    /// Checks the values of the file.
+    /// Validates the values from the file.
     ///
     /// # Errors
-    /// `sha256` is no hash, or `expires` no date.
+    /// `sha256` is not a hash, or `expires` is not a date.
     pub(crate) fn new(sha256: String, expires: Option<String>) -> Result<Self, String> {
         if sha256.len() != 64 || !sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err("invalid sha256: expected 64 hexadecimal digits".to_owned());
@@ -78,7 +78,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// Returns the end of the day that `text` names, or the very time if it names one. Both are in UTC unless the text has an offset.
+/// Parses an expiry time. A date without a time means the end of that day. The time zone is UTC unless the text has an offset.
 fn end_of(text: &str) -> Option<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Some(time);
@@ -90,7 +90,7 @@ fn end_of(text: &str) -> Option<Timestamp> {
     TimeZone::UTC.to_timestamp(at).ok()
 }
 
-/// Makes a token of 32 random bytes. Returns its secret, and the hash for the file of access rules.
+/// Creates a token from 32 random bytes. Returns its secret, and the hash for the access rules.
 pub fn new_token(random: [u8; 32]) -> (String, String) {
     let secret = format!("{PREFIX}{}", hex(&random));
     let sha256 = hash(&secret);

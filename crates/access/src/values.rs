@@ -8,10 +8,10 @@ use toml::de::{DeTable, DeValue};
 use crate::token::Token;
 use crate::{Grants, NoPrincipal, Patterns, Principal};
 
-/// Place of an error in the text, in bytes, and its message.
+/// The byte offset and the message of a parse error.
 pub(crate) type Slip = (usize, String);
 
-/// Reads a list of principals, or a single one that stands without brackets.
+/// Reads a list of principals, or a single principal without brackets.
 pub(crate) fn principals(key: &str, value: &Spanned<DeValue<'_>>) -> Result<BTreeSet<Principal>, Slip> {
     let read = |entry: &Spanned<DeValue<'_>>| {
         let at = entry.span().start;

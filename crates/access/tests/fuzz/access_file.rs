@@ -1,11 +1,11 @@
-//! Reads an input as a file of access rules, and writes what it says anew.
+//! Parses an input as an access file, and checks that rewriting it preserves the rules.
 
 use access::Rules;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Tries one input. Rules keep their meaning when everything in their file is in another order and in other quotes. An error
-/// names a line that the file has, in a message of one line.
+/// Checks one input. Valid rules must keep their meaning when the file is reordered and requoted. An error must be a single line
+/// and refer to a line that exists.
 pub(crate) fn check(input: &[u8]) {
     let Ok(decoded) = text::decode(input.to_vec()) else { return };
     let file = decoded.text;
@@ -27,7 +27,7 @@ pub(crate) fn check(input: &[u8]) {
     }
 }
 
-/// Writes a valid file anew: the last key first, lists from their ends, tables inline.
+/// Rewrites a valid file with its keys and lists reversed, and with inline tables.
 fn turned(file: &str) -> String {
     let table = DeTable::parse(file).expect("what was read before");
     let lines: Vec<_> =

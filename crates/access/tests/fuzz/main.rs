@@ -1,4 +1,4 @@
-//! Every input that the fuzz target in `tests/fuzz` keeps.
+//! Replays the corpus of the fuzz target in `tests/fuzz`.
 
 use std::path::Path;
 
