@@ -1,4 +1,4 @@
-//! The state of an open attempt, and the cost of its end.
+//! The state of an open attempt, and the effect of its outcome on the task's retries.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub enum Sent {
     Accepted,
 }
 
-/// An attempt that has not ended yet, as the leader knows it.
+/// The leader's record of an unfinished attempt.
 #[derive(Clone, Debug)]
 pub struct Open {
     /// The node or worker that was assigned the attempt.
@@ -43,10 +43,10 @@ pub struct Open {
     pub sent: Sent,
     /// Number of slots that the attempt occupies on its node.
     pub slots: u32,
-    /// Number of heartbeats in a row in which the runner did not list the attempt.
+    /// Number of consecutive heartbeats in which the runner did not list the attempt.
     pub missing: u8,
-    /// Time at which the leader itself terminates the attempt, some seconds after its run timeout. None if the task has no run
-    /// timeout, or once that time has come.
+    /// Time at which the leader terminates the attempt, a few seconds after its run timeout. `None` if the task has no run
+    /// timeout, or once that time has passed.
     pub overdue_at: Option<Instant>,
     /// True once the attempt has exceeded its run timeout.
     pub overdue: bool,
@@ -54,10 +54,9 @@ pub struct Open {
     pub ending: bool,
     /// True once the attempt is being terminated so that its task runs on another node.
     pub evicted: bool,
-    /// Keys of the locks and limits that the attempt holds until it ends.
+    /// Keys of the locks and limits that the attempt holds until it finishes.
     pub keys: Vec<String>,
-    /// Description of those processes of the attempt that the node's daemon has no permission to terminate. None if there are no such
-    /// processes.
+    /// Description of the attempt's processes that the node's daemon lacks permission to terminate, if there are any.
     pub left: Option<Box<str>>,
 }
 
@@ -80,7 +79,7 @@ pub enum Budget {
 }
 
 impl Budget {
-    /// Decides from a runner's report how the end of an attempt counts against the task's retries.
+    /// Classifies an outcome that a runner has reported.
     pub fn of(outcome: &Outcome) -> Self {
         match &outcome.end {
             end if EndCause::of(end) == Some(EndCause::NodeStopped) => Self::Moved,
@@ -91,7 +90,7 @@ impl Budget {
         }
     }
 
-    /// Returns the end as the task's record shows it. `counted` tells whether it has used up a retry.
+    /// Returns the outcome to store in the task's record. `counted` is true if the attempt has consumed a retry.
     pub fn recorded_end(self, end: AttemptEnd, counted: bool) -> AttemptEnd {
         match (self, end) {
             (Self::Moved | Self::NodeFailed { .. }, AttemptEnd::Lost { reason }) => {
@@ -117,7 +116,7 @@ mod tests {
         let lost = |reason: &str| AttemptEnd::Lost { reason: reason.to_owned() };
         let failed = AttemptEnd::Failed { message: "cannot execute \"x\"".to_owned() };
         let full = "its node cannot write below /d/runner: No space left on device";
-        // How it ended, whether the node is to blame, whether it had begun; what it costs, and what the record shows.
+        // Columns: the outcome, whether the node failed, whether the process started, the expected budget, the recorded text.
         let rows = [
             (AttemptEnd::Exited { code: 1 }, false, true, Budget::Counts, "exit 1"),
             (failed, false, false, Budget::Counts, "failed: cannot execute \"x\""),

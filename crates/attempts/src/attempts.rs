@@ -1,4 +1,4 @@
-//! The open attempts of the term: those that may run or are about to.
+//! The index of open attempts, which may be running or are about to start.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -34,7 +34,7 @@ impl Held {
     }
 }
 
-/// All unfinished attempts with their checkpoints, and the times at which attempts on silent runners are certainly over.
+/// All unfinished attempts with their checkpoints, and the fence that bounds how long they can run on unresponsive runners.
 #[derive(Debug)]
 pub struct Attempts {
     /// No decision may depend on the order of this map, which differs between processes.
@@ -136,9 +136,8 @@ impl Attempts {
         }
     }
 
-    /// Assigns an unfinished attempt to the restarted daemon that continues with it. `incarnation` represents this daemon,
-    /// `ended` its predecessors. Returns the number of slots that the attempt occupies, or none if no predecessor ran the
-    /// attempt.
+    /// Transfers an unfinished attempt to the restarted daemon `incarnation`, whose predecessors are `ended`. Returns the number
+    /// of slots that the attempt occupies, or `None` if it was not sent to a predecessor.
     pub fn adopt(
         &mut self,
         attempt: AttemptId,
@@ -161,7 +160,7 @@ impl Attempts {
         Some(slots)
     }
 
-    /// Sets how far the leader has come with sending the attempt.
+    /// Records the progress of the attempt's start request.
     #[inline]
     pub fn set_sent(&mut self, attempt: AttemptId, sent: Sent) {
         if let Some(open) = self.open.get_mut(&attempt) {
@@ -169,7 +168,7 @@ impl Attempts {
         }
     }
 
-    /// Handles a runner's report that the attempt runs.
+    /// Records a runner's report that the attempt is running.
     #[inline]
     pub fn runs(&mut self, attempt: AttemptId) {
         if let Some(open) = self.open.get_mut(&attempt) {
@@ -177,7 +176,7 @@ impl Attempts {
         }
     }
 
-    /// Counts a heartbeat that did not list the attempt. Returns how many such heartbeats have come in a row.
+    /// Counts a heartbeat that did not list the attempt. Returns the number of consecutive such heartbeats.
     pub fn missed(&mut self, attempt: AttemptId) -> u8 {
         let open = self.open.get_mut(&attempt);
         let Some(open) = open.filter(|open| matches!(open.sent, Sent::Accepted | Sent::Unsure)) else {
@@ -194,7 +193,7 @@ impl Attempts {
         }
     }
 
-    /// Sets when the leader itself terminates the attempt because of its run timeout; none clears this.
+    /// Sets or clears the time at which the leader terminates the attempt for exceeding its run timeout.
     pub fn set_overdue_at(&mut self, attempt: AttemptId, at: Option<Instant>) {
         if let Some(open) = self.open.get_mut(&attempt) {
             open.overdue_at = at;
@@ -216,7 +215,7 @@ impl Attempts {
         }
     }
 
-    /// Marks the attempt as no longer needed by its task. Returns false if the attempt has already ended.
+    /// Marks the attempt as no longer needed by its task. Returns false if the attempt has already finished.
     pub fn set_ending(&mut self, attempt: AttemptId) -> bool {
         self.open.get_mut(&attempt).map(|open| open.ending = true).is_some()
     }
@@ -239,8 +238,7 @@ impl Attempts {
         &mut self.fence
     }
 
-    /// Removes the heartbeat times of incarnations that can run nothing any more. Those for which `keep` is true
-    /// are retained.
+    /// Removes the heartbeat times of incarnations that can no longer run attempts, unless `keep` returns true for them.
     pub fn prune_responses(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
         let on = &self.on;
         self.fence.retain(now, |node, incarnation| {

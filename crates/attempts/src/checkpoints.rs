@@ -8,7 +8,7 @@ use proto::AttemptId;
 use proto::progress::Checkpoint;
 
 /// Minimum time between two writes of the same attempt's checkpoints, so that they do not fill the log. The last checkpoint is
-/// written when the attempt ends, without this pause.
+/// written immediately when the attempt finishes.
 pub(crate) const SAVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Checkpoints that attempts have reported and that have yet to be written to the log.
@@ -46,7 +46,7 @@ impl Checkpoints {
         kept.unsaved.take().map(|(checkpoint, _)| (attempt, checkpoint))
     }
 
-    /// Removes the checkpoint of an ended attempt. Returns it if it has not been written to the log yet.
+    /// Removes the checkpoint of a finished attempt. Returns it if it has not been written to the log yet.
     pub fn close(&mut self, attempt: AttemptId) -> Option<Checkpoint> {
         let (checkpoint, due) = self.kept.remove(&attempt)?.unsaved?;
         self.due.remove(&(due, attempt));

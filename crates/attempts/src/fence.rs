@@ -1,27 +1,27 @@
-//! Rule (b) of the task fence: the time at which attempts on a silent runner are certainly over.
+//! Rule (b) of the task fence: the time by which the attempts on an unresponsive runner must have terminated.
 //!
 //! A runner may run fenced tasks until `fence_after` from the *sending* of its last acknowledged heartbeat. The fence of an
-//! incarnation ends with the latest of three rights, plus drift. All times are read from this leader's monotonic clock.
+//! incarnation expires with the latest of three such *rights*, plus drift. All times are from this leader's monotonic clock.
 //!
 //! | right | expires at the latest | because |
 //! |---|---|---|
 //! | granted in this term | last heartbeat + this leader's `fence_after` | the sending precedes the receipt |
-//! | granted in earlier terms | claim + the duration in the log | earlier leases had ended at the claim; a session timeout is added as a margin |
+//! | granted in earlier terms | claim + the duration in the log | earlier leases had expired at the claim; a session timeout is added as a margin |
 //! | for a planned restart | request + its duration | the log records it before the response |
 //!
-//! A runner that holds a grant of this term rejects the responses of earlier leaders. The deadline that it reports from then on is
-//! therefore a second bound for the rights of earlier terms, and the lower bound applies.
+//! A runner that holds a grant of this term rejects the responses of earlier leaders. The deadline that it reports from then on
+//! is therefore a second bound for the rights of earlier terms, and the lower bound applies.
 //!
-//! Two things let an attempt run beyond the fence. `engine::abandonment` waits for both (ADR 25).
+//! Two extensions let an attempt run beyond the fence. `engine::abandonment` waits for both (ADR 25).
 //!
 //! | extension | expires at the latest | because |
 //! |---|---|---|
 //! | the task's disconnect tolerance | end of the fence + the tolerance + 0.1% for drift | the runner adds it to the last deadline that a leader granted |
 //! | a promise in failsafe mode | the end of this node's own promise, which its ledger records | the runner needs a promise from every node that can lead |
 //!
-//! The log contains durations, never times. Each is an upper bound on what remains of a right when the record is decided, and so
-//! also when the next leader claims its term. [`revocation`] uses this to continue a fence under the next leader. ADR 21 has the
-//! whole argument.
+//! The log contains durations, never times. Each is an upper bound on the remainder of a right when the record is created, and so
+//! also when the next leader claims its term. [`revocation`] uses this to continue a fence under the next leader. See ADR 21 for
+//! the full argument.
 
 mod revocation;
 
@@ -31,7 +31,7 @@ use std::time::Duration;
 use clock::Instant;
 use proto::{Incarnation, NodeId};
 
-/// Calculates when the attempts of a silent runner have certainly ended.
+/// Calculates the time by which the attempts of an unresponsive runner must have terminated.
 #[derive(Debug)]
 pub struct Fence {
     /// Time at which this leader took over, or a moment later.
@@ -75,7 +75,7 @@ struct Extension {
     until: Instant,
 }
 
-/// Converts a duration to milliseconds, rounded up so that an upper bound remains one.
+/// Converts a duration to milliseconds. Rounds up, so that an upper bound stays valid.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
@@ -152,13 +152,13 @@ impl Fence {
         holder.confirmed.map_or(until, |confirmed| until.min(confirmed))
     }
 
-    /// Returns what remains of the rights that earlier leaders granted to any runner, without drift and margin.
+    /// Returns the remaining duration of the rights that earlier leaders granted to any runner, without drift and margin.
     pub fn inherited_left(&self, now: Instant) -> Duration {
         (self.claimed + self.inherited).since(now)
     }
 
-    /// Returns what remains of the rights that earlier leaders granted to this incarnation, without drift and margin. Omits rights
-    /// that a revocation or a planned restart already records.
+    /// Returns the remaining duration of the rights that earlier leaders granted to this incarnation, without drift and margin.
+    /// Omits rights that a revocation or a planned restart already records.
     pub fn earlier_left(&self, node: &NodeId, incarnation: Incarnation, now: Instant) -> Duration {
         let mut holder = self.holder(node, incarnation);
         if holder.revoked.is_some() {
@@ -184,8 +184,8 @@ impl Fence {
         self.extend_to(node, received + right, Duration::ZERO);
     }
 
-    /// Restores from the log that a node may continue for longer because of a planned restart. It is not known when an earlier
-    /// leader recorded this, so the time counts from the start of this term.
+    /// Restores the extension for a planned restart from the log. The time at which an earlier leader recorded it is unknown, so
+    /// it counts from the start of this term.
     pub fn was_extended(&mut self, node: &NodeId, right: Duration) {
         self.extend_to(node, self.claimed + right, self.session_timeout);
     }
@@ -201,7 +201,7 @@ impl Fence {
         self.extended.get(node).map(|extension| extension.until)
     }
 
-    /// Returns what remains of the right of each node with a planned restart, without drift and margin.
+    /// Returns each node with a planned restart and the remaining duration of its right, without drift and margin.
     pub fn extensions(&self, now: Instant) -> impl Iterator<Item = (&NodeId, Duration)> {
         self.extended.iter().map(move |(node, extension)| (node, extension.expires.since(now)))
     }
@@ -221,7 +221,7 @@ impl Fence {
         self.ended_extensions.retain(|node, _| has_attempts(node));
     }
 
-    /// Removes incarnations that can run nothing any more, except revoked ones and those for which `keep` is true.
+    /// Removes incarnations that can no longer run attempts, unless they are revoked or `keep` returns true for them.
     pub fn retain(&mut self, now: Instant, keep: impl Fn(&NodeId, Incarnation) -> bool) {
         let floor = self.claimed + self.session_timeout + self.inherited + self.drift;
         let span = self.fence_after + self.drift;

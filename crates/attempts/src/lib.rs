@@ -1,8 +1,8 @@
 //! The leader's record of the attempts that may be running, and of the time for which they may run, without I/O.
 //!
-//! [`Attempts`] indexes open attempts by node and incarnation, [`Fence`] computes when a silent holder must have terminated them,
-//! and [`Sessions`] tracks the workers among the holders. [`retry`] decides what follows an unsuccessful attempt. The crate changes
-//! no task; the task engine acts on these records.
+//! [`Attempts`] indexes open attempts by node and incarnation, [`Fence`] computes when an unresponsive holder must have
+//! terminated them, and [`Sessions`] tracks the workers among the holders. [`retry`] decides what follows an unsuccessful
+//! attempt. The crate modifies no task; the task engine acts on these records.
 
 mod attempt;
 mod attempts;

@@ -1,11 +1,11 @@
-//! Decisions after an attempt without success.
+//! The retry policy for unsuccessful attempts.
 //!
-//! A failed attempt is followed by another while failed and lost attempts together are at most `retries.max`. A lost attempt is
-//! followed by another while they are at most `max(retries.max, LOST_MAX)`. A task without retries thus survives a few lost nodes,
-//! and one that takes its nodes down ends as dead.
+//! A failed attempt is retried while failed and lost attempts together are at most `retries.max`. A lost attempt is retried while
+//! they are at most `max(retries.max, LOST_MAX)`. A task without retries thus survives a few lost nodes, and a task that crashes
+//! its nodes finishes as dead.
 //!
 //! Attempts that failed because of their node, or were terminated by a graceful shutdown, are not charged to the task. [`Spared`]
-//! only counts how many there were in a row.
+//! only counts how many occurred consecutively.
 
 use std::time::Duration;
 
@@ -20,12 +20,12 @@ const LOST_MAX: u32 = 3;
 /// itself may be the reason why no node can run it.
 pub const FAULTS_MAX: u32 = 10;
 
-/// Number of consecutive attempts that may end because their node was stopped, without using up a retry. The bound makes sure
-/// that a task that reboots its own node comes to an end.
+/// Number of consecutive attempts that node shutdowns may terminate without consuming a retry. The bound ensures that a task that
+/// reboots its own node eventually finishes.
 const STOPS_MAX: u32 = 16;
 
-/// Delays after consecutive attempts that ended through no fault of the task, beginning with the second. After the first there
-/// is no delay, because another node may be able to run the task immediately.
+/// Backoff after consecutive attempts that were interrupted through no fault of the task, beginning with the second. The first
+/// has no delay, because another node may be able to run the task immediately.
 const SPARED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Counts an attempt that was lost to a fault of its node, and decides what happens to the task.
@@ -38,8 +38,8 @@ pub fn after_fault(spared: &mut Spared, jitter: f64) -> Next {
     }
 }
 
-/// Counts an attempt that ended because its node was stopped, and decides what happens to the task. Returns `None` if this has
-/// happened so often that the attempt has to count as lost.
+/// Counts an attempt that a node shutdown has terminated, and decides what happens to the task. Returns `None` if this has
+/// happened so often that the attempt must count as lost.
 pub fn after_stop(spared: &mut Spared, jitter: f64) -> Option<Next> {
     spared.stops = spared.stops.saturating_add(1);
     (spared.stops <= STOPS_MAX).then(|| spared_pause(spared.stops, jitter))
@@ -58,7 +58,7 @@ fn shortened(pause_ms: u64, jitter: f64) -> u64 {
     pause_ms - (pause_ms as f64 * 0.25 * jitter.clamp(0.0, 1.0)) as u64
 }
 
-/// The next step for a task after an attempt has ended.
+/// The next step for a task after an attempt has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// The task is queued immediately.
@@ -95,7 +95,7 @@ pub fn after_loss(retries: Retries, failed: u32, lost: u32, policy: LostPolicy) 
     }
 }
 
-/// Returns true if the attempt was terminated because it ran for too long or made no progress. `overdue` tells whether the leader
+/// Returns true if the attempt was terminated because it ran for too long or made no progress. `overdue` is true if the leader
 /// requested the termination.
 pub fn timed_out(end: &AttemptEnd, overdue: bool) -> bool {
     matches!(end, AttemptEnd::TimedOut | AttemptEnd::NoProgress { .. })

@@ -1,4 +1,4 @@
-//! The sessions of external workers. Nothing here is stored: a new leader learns of a session from its next request.
+//! The sessions of external workers. Sessions are not persisted: a new leader discovers each one from its next request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -53,7 +53,7 @@ impl WorkerId {
     }
 }
 
-/// Returns the name under which leaders know a worker's session. `name` is the name that the worker has chosen.
+/// Returns the name by which leaders identify a worker's session. `name` is the name that the worker has chosen.
 pub fn worker_name(session: &Session, name: &str) -> Option<NodeId> {
     WorkerId::new(session, name).map(|id| id.name)
 }
@@ -81,7 +81,7 @@ pub struct Worker {
     pub is_leaving: bool,
     /// True once this leader has responded to the session.
     pub is_registered: bool,
-    /// The cancellations in the latest response. They do not interrupt a wait again.
+    /// The cancellations in the latest response, which do not interrupt a long poll again.
     pub cancelling: BTreeSet<AttemptId>,
     /// The successful attempts whose results are waiting for room in the log, each with the time of its first report.
     pub deferred: BTreeMap<AttemptId, Instant>,

@@ -82,7 +82,7 @@ impl Fence {
         self.withdrawing.contains_key(node)
     }
 
-    /// Records that this leader cannot respond to heartbeats or commit at the moment, so that silence until now means nothing.
+    /// Records that this leader currently cannot respond to heartbeats or commit, so missing heartbeats up to `now` do not count.
     pub const fn suspend(&mut self, now: Instant) {
         self.serving_since = now;
     }
