@@ -71,7 +71,7 @@ pub use self::unarchived::Selection;
 pub use self::usage::Used;
 pub use self::worker_tasks::{Backlog, INPUTS_MAX};
 
-/// Number of tasks from which a database is freed on a separate thread, because that takes long.
+/// Number of tasks from which a database is dropped on a separate thread, because freeing them is slow.
 const MANY: usize = 20_000;
 
 /// All tasks, schedules and operators' settings in memory, with indices.
@@ -86,10 +86,10 @@ pub struct Database {
     /// earlier time than the task before it. `disorder_ms` is the largest such difference.
     newest_ms: u64,
     disorder_ms: u64,
-    /// Idempotency keys whose tasks have been forgotten, by the key of their record in the log.
+    /// Idempotency keys of purged tasks, by the key of their record in the log.
     kept_keys: BTreeMap<u128, Key>,
     kept_by_end: EvictionQueue<(u64, u128)>,
-    /// Keys of the records in `kept_keys`, by the id of their task.
+    /// Keys of the records in `kept_keys`, by task ID.
     kept_by_task: KeyMap<u128>,
     /// Number of bytes that `kept_keys` occupy in the log.
     kept_bytes: u64,
@@ -103,10 +103,10 @@ pub struct Database {
     /// The events after `discarded`.
     events: Vec<TaskEvent>,
     discarded: EventCursor,
-    /// True if the configuration has a command to run after failures of tasks that name no command of their own.
+    /// True if the configuration has a default failure hook, for tasks that specify none.
     hook_for_all: bool,
     order_next: u64,
-    /// Smallest revision number that a new record may get. It is higher than that of all deleted records.
+    /// Lowest revision for a new record, which is higher than that of any deleted record.
     revision_first: u64,
     dirty: BTreeSet<TaskId>,
     /// Changed tasks whose records have to be written to the log before those of all other tasks.
@@ -118,7 +118,7 @@ pub struct Database {
     unfinished_runs: UnfinishedRuns,
     schedules_dirty: BTreeSet<u128>,
     schedules_buried: Vec<(u128, u64)>,
-    /// What operators have set: drained nodes, a pause, and quotas.
+    /// Operator settings: drains, the pause and quotas.
     settings: Settings,
     /// For each kind of task with a quota, the number of waiting tasks and the payload bytes of all unfinished tasks.
     usage: Usage,
@@ -154,7 +154,7 @@ impl Database {
         self.wall_ms = wall_ms;
     }
 
-    /// Returns the task with this id; none if it never existed or was purged.
+    /// Returns the task with this ID, or `None` if it never existed or was purged.
     pub fn get(&self, id: TaskId) -> Option<&Task> {
         #[cfg(test)]
         self.lookups.update(|count| count + 1);
@@ -198,17 +198,17 @@ impl Database {
         self.begin_last_results();
     }
 
-    /// Returns what operators have set: drained nodes, a pause, and quotas.
+    /// Returns the operator settings: drains, the pause and quotas.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Changes what operators have set: drained nodes, a pause, and quotas.
+    /// Modifies the operator settings: drains, the pause and quotas.
     pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) {
         change(&mut self.settings);
     }
 
-    /// Counts anew how much of its quota each kind of task uses.
+    /// Recalculates the quota usage of each kind of task.
     pub fn recount_usage(&mut self) {
         self.usage.recount(self.settings.quotas().map(|(kind, _)| kind), self.tasks.weights());
     }

@@ -8,14 +8,14 @@ use serde::{Serialize, Serializer};
 
 use crate::record::{self, Record};
 
-/// A decoded record of the task log, for inspection. It is serialised with the same field names as in the log.
+/// A decoded record of the task log, for inspection. It is serialized with the same field names as in the log.
 #[derive(Debug)]
 pub struct Inspected(Record);
 
 /// Decodes the record that the task log holds under `key`.
 ///
 /// # Errors
-/// The record is damaged, or was written by a later release. The returned text says which.
+/// The record is corrupt, or was written by a later release. The error message distinguishes the two cases.
 pub fn inspect(key: u128, bytes: &[u8]) -> Result<Inspected, String> {
     record::decode(key, bytes).map(Inspected).map_err(|error| text::with_causes(&error))
 }
@@ -45,8 +45,8 @@ impl Inspected {
         }
     }
 
-    /// Returns the longest time that any runner may go on without contact to the leader. None if the record does not contain this
-    /// time.
+    /// Returns the longest time for which any runner may run attempts without leader contact, or `None` if the record does not
+    /// contain it.
     pub fn fence(&self) -> Option<Duration> {
         match &self.0 {
             Record::Meta(meta) => Some(meta.longest()),

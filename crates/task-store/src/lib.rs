@@ -1,4 +1,4 @@
-//! The task database and its stored records, without IO. Records from the task log go in; changes for the log come out.
+//! The task database and its stored records, without I/O. It consumes records from the task log and produces changes for it.
 //!
 //! ```text
 //!  task log ──replay, apply──▶ Database ──take_changes──▶ task log
@@ -7,18 +7,18 @@
 //! ```
 //!
 //! The leader's dispatcher modifies a [`Database`] and appends its changes to the log. A standby follows the log with
-//! [`Database::apply`], and `taskd db` decodes single records with [`inspect()`]. The crate reads no clock, and uses only the data
-//! types of `coord::log`. Placement, retries and all other scheduling decisions belong to the caller.
+//! [`Database::apply`], and `taskd db` decodes single records with [`inspect()`]. The crate reads no clock, and uses only the
+//! data types of `coord::log`. Placement, retries and all other scheduling decisions belong to the caller.
 //!
 //! # Invariants
 //!
-//! - A record is the absolute state of one task, schedule or setting. Applying the log change by change gives the same database as
-//!   replaying it at once.
+//! - A record is the absolute state of one task, schedule or setting. Applying the log incrementally gives the same database as
+//!   replaying it in full.
 //! - Stored tasks and schedules are modified only through the database, which updates its indices and marks the record to be
-//!   written. The revision of a key grows with every change, also across its deletion and across terms of leadership.
+//!   written. The revision of a key increases with every change, even across its deletion and across terms of leadership.
 //! - The state of a task changes only in [`Task::transition`].
-//! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as handled,
-//!   and the final state and idempotency key of a purged task precede its tombstone.
+//! - Any prefix of [`Database::take_changes`] is safe to recover from: a task precedes the record that marks its cause as
+//!   handled, and the final state and idempotency key of a purged task precede its tombstone.
 //! - Retention never purges a task with an attempt that may still run, a cancelled dependent before its prerequisites, or the
 //!   task of a step before its run.
 //! - With an archive, a finished task is purged only after it is archived, or else counted in a gap that precedes its tombstone.

@@ -14,7 +14,7 @@ pub struct Moved {
     pub last: TaskId,
     /// Number of tasks.
     pub count: u32,
-    /// The state before; none if the task is new.
+    /// The previous state, or `None` if the task is new.
     pub from: Option<TaskState>,
     /// The new state.
     pub to: TaskState,
@@ -50,7 +50,7 @@ impl Moved {
     }
 }
 
-/// Returns a hash that tasks have in common whose names differ only from the first digit on (FNV-1a).
+/// Returns the FNV-1a hash of the task's kind and of its name up to the first digit.
 fn alike(task: &Task) -> u64 {
     let name = task.spec.name.as_deref().unwrap_or_default();
     let stem = name.bytes().take_while(|byte| !byte.is_ascii_digit());

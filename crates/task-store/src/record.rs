@@ -50,55 +50,54 @@ pub use self::schedule::{BackfillRecord, Schedule, ScheduleProgress};
 pub(crate) use self::settings::{Configured, DrainedNode, KindPause, KindQuota, Pause};
 pub use self::task::{Spared, Task, Transition};
 
-/// Key of the [`Meta`] record in the log. No task has this id.
+/// Key of the [`Meta`] record in the log. No task has this ID.
 pub(crate) const META_KEY: u128 = 0;
 
-/// Newest format of records that this release can read. Records with a later format are refused, because they could be misread.
+/// Newest record format that this release can read. Records with a later format are rejected, because they could be misread.
 const FORMAT: u32 = 2;
 
 /// Format of records that do not name their kind: tasks and [`Meta`].
 const PLAIN: u32 = 1;
 
-/// Format of records that name their kind, such as `schedule`. The first releases, which know only tasks, refuse these records.
+/// Format of records that name their kind, such as `schedule`. The first releases, which support only tasks, reject them.
 const OF_A_KIND: u32 = 2;
 
-/// Name by which [`Schedule`] records are recognised in the log.
+/// The kind tag of [`Schedule`] records.
 const SCHEDULE: &str = "schedule";
 
-/// Name by which [`DrainedNode`] records are recognised in the log.
+/// The kind tag of [`DrainedNode`] records.
 pub(crate) const NODE: &str = "node";
 
-/// Name by which [`Pause`] records are recognised in the log.
+/// The kind tag of [`Pause`] records.
 pub(crate) const PAUSE: &str = "pause";
 
-/// Name by which [`KindQuota`] records are recognised in the log.
+/// The kind tag of [`KindQuota`] records.
 pub(crate) const QUOTA: &str = "quota";
 
-/// Name by which [`Configured`] records are recognised in the log.
+/// The kind tag of [`Configured`] records.
 pub(crate) const CONFIGURED: &str = "configuration";
 
-/// Name by which [`Key`] records are recognised in the log.
+/// The kind tag of [`Key`] records.
 pub(crate) const KEY: &str = "key";
 
-/// Name by which [`FinalStates`] records are recognised in the log.
+/// The kind tag of [`FinalStates`] records.
 pub(crate) const FINAL_STATES: &str = "final-states";
 
-/// Name by which [`Part`] records are recognised in the log.
+/// The kind tag of [`Part`] records.
 pub(crate) const ENTRY: &str = "entry";
 
 /// Number of bytes for which memory is reserved before a record is encoded. Most records are smaller.
 const RECORD_BYTES: usize = 256;
 
-/// Idempotency key of a task that has been forgotten. It is kept so that another submission with the same key is still
-/// recognised.
+/// The idempotency key of a purged task, retained so that a repeated submission is still recognized.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) key: String,
     pub(crate) task: TaskId,
-    /// Final state of the forgotten task.
+    /// Final state of the purged task.
     pub(crate) state: TaskState,
     pub(crate) finished_ms: u64,
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     /// Fingerprint of the purged task. None if a release before 0.3.0 wrote the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -287,7 +286,7 @@ mod tests {
             progress: ScheduleProgress::default(),
         };
         let bytes = encode_schedule(&schedule);
-        // What such a release looks at first.
+        // Such a release checks the format first.
         assert!(rmp_serde::from_slice::<Head>(&bytes).is_ok_and(|head| head.v > PLAIN));
         match decode(schedule.key(), &bytes).expect("this one reads it") {
             Record::Schedule(read) => assert_eq!(*read, schedule),

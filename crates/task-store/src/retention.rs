@@ -21,11 +21,11 @@ pub struct Retention {
     /// Time for which an idempotency key stays taken after its task has finished. Until then, another submission with this key
     /// returns the old task instead of creating a new one.
     pub idempotency_age: Duration,
-    /// Number of idempotency keys to keep after their tasks have been forgotten.
+    /// Number of idempotency keys to keep after their tasks have been purged.
     pub idempotency_count: usize,
-    /// Number of purged tasks whose id and final state are retained.
+    /// Number of purged tasks whose ID and final state are retained.
     pub state_count: usize,
-    /// Time after a task has finished for which its id and final state are retained.
+    /// Time after a task has finished for which its ID and final state are retained.
     pub state_age: Duration,
 }
 

@@ -229,7 +229,7 @@ impl Database {
     }
 }
 
-/// Converts the size of one task, which is far below 4 GiB.
+/// Converts the size of one task to `u32`. Tasks are far smaller than 4 GiB.
 pub(super) fn narrow(bytes: u64) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }

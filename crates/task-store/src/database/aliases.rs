@@ -1,10 +1,11 @@
-//! Aliases: the IDs of submissions that were answered with another task, so that a repetition gets the same response and changes
-//! nothing. The idempotency key of a merged submission is an alias too, under an ID that is derived from it. They require level 4.
+//! Aliases: the IDs of submissions that resolved to another task, so that a repeated submission gets the same response and
+//! changes nothing. The idempotency key of a merged submission is an alias too, under an ID derived from it. Aliases require
+//! level 4.
 //!
 //! Aliases are collected in pages, each of which is an [entry](super::entries) and belongs to one account. An alias lasts as long
 //! as the ID of its task. Aliases have a limit of their own, so they never displace the final states of purged tasks.
 //!
-//! **Invariant:** an alias and the merge that it stands for survive a leader change together or not at all. Entries are written
+//! **Invariant:** an alias and the merge that it records survive a leader change together or not at all. Entries are written
 //! before tasks, so a new leader removes the aliases of the last write whose tasks lack the merge.
 
 use std::collections::BTreeMap;
@@ -40,10 +41,10 @@ const STATES_PER_ALIAS: usize = 2;
 /// Number of pages whose age one call of [`Database::expire`] checks.
 const SWEPT_PAGES: usize = 16;
 
-/// The meaning of a submission's ID that is an alias.
+/// The result of resolving an alias.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aliased {
-    /// The submission was answered with this task, which has this state.
+    /// The submission resolved to this task, which has this state.
     Task(TaskId, TaskState),
     /// Another owner has submitted the ID.
     OtherOwner,
@@ -59,7 +60,7 @@ struct Target {
     /// State of a task that had already finished, and whose ID can therefore expire soon after the submission.
     final_state: Option<TaskState>,
     submitter: OwnerDigest,
-    /// Time of the submission in Unix milliseconds, if the alias stands for its idempotency key.
+    /// Time of the submission in Unix milliseconds, if the alias represents its idempotency key.
     key_ms: Option<u64>,
 }
 
@@ -138,7 +139,7 @@ fn entry_name(number: u64) -> String {
 }
 
 impl Database {
-    /// Returns what the ID of a submission stands for, or `None` if it is not an alias.
+    /// Resolves the ID of a submission. Returns `None` if it is not an alias.
     pub fn alias(&self, Submission { id, spec }: &Submission) -> Option<Aliased> {
         let (target, state) = self.resolve_alias(*id)?;
         let is_foreign = target.submitter.conflicts_with(OwnerDigest::of(spec));
@@ -163,7 +164,7 @@ impl Database {
         Some((target, self.state_of(target.task).or(target.final_state)?))
     }
 
-    /// Records that a submission was answered with `task`, unless its ID is that task's or already an alias. Call this after the
+    /// Records that a submission resolved to `task`, unless its ID is that task's or already an alias. Call this after the
     /// submission has changed the task.
     pub fn add_alias(&mut self, submission: &Submission, task: TaskId, now_ms: u64) {
         if submission.id != task && self.resolve_alias(submission.id).is_none() {
@@ -182,7 +183,7 @@ impl Database {
         let submitter = OwnerDigest::of(spec);
         let account = Account::named(&format!("{} {}", spec.kind, spec.owner.as_deref().unwrap_or_default()));
         let revision = self.get(task).map_or(0, |task| task.revision);
-        // An unwritten task may never be committed, and its alias must not vouch for it.
+        // An unwritten task may never be committed, so the alias must not record its final state.
         let final_state = self.state_of(task).filter(|state| state.is_final() && !self.dirty.contains(&task));
         // If an expired alias is still in a page, the higher number takes precedence.
         let previous = self.aliases.page_of.get(id.as_u128()).copied();

@@ -1,5 +1,5 @@
-//! Retention under the budget of the log: finished tasks yield their space to new ones. Idempotency keys do not, because a key
-//! that expires early lets a task run twice.
+//! Retention under the log's budget: finished tasks are purged early to make room for new ones. Idempotency keys are not, because
+//! a key that expires early lets a task run twice.
 
 use proto::status::LogStatus;
 
@@ -11,7 +11,7 @@ use crate::retention::Retention;
 /// submissions, and outdated records that have yet to be compacted.
 const TARGET: (u64, u64) = (3, 4);
 
-/// Divisor of the budget for the space that finished tasks always keep, so that a long queue does not purge every result at once.
+/// Divisor of the budget for the space that finished tasks always keep, so that a long queue does not evict every result.
 const FINISHED_FLOOR: u64 = 32;
 
 /// Divisor of the budget for the space that the final states of purged tasks may occupy.

@@ -1,7 +1,7 @@
 //! Entries: named values of any size, each stored as a series of records.
 //!
-//! New parts are written before the tasks of the same turn, and replaced parts are deleted after them. So a surviving prefix has
-//! every entry that one of its tasks refers to. A new leader deletes incomplete entries, and those whose tasks do not exist.
+//! New parts are written before the tasks of the same turn, and replaced parts are deleted after them. Any surviving prefix thus
+//! has every entry that its tasks refer to. A new leader deletes incomplete entries, and those whose tasks do not exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,11 +23,11 @@ const PART_OVERHEAD: usize = 128;
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     parts: BTreeMap<u64, Part>,
-    /// The numbers of the parts of each entry. It is built when a term begins, so a standby has only `parts`.
+    /// The part numbers of each entry. The index is built when a term begins, so a standby has only `parts`.
     index: BTreeMap<Owner, BTreeMap<String, Range<u64>>>,
     next: u64,
     unwritten: BTreeSet<u64>,
-    /// Deleted parts whose tombstones have yet to be written, with the revisions of these.
+    /// The numbers and revisions of tombstones that have yet to be written.
     deleted: Vec<(u64, u64)>,
 }
 

@@ -1,18 +1,18 @@
-//! Final tasks in the order of their ends, and the rules by which some outlive others.
+//! The index of finished tasks by finish time, and the order in which they are purged.
 //!
-//! There are three groups, and in each the oldest task goes first, unless its kind is within its [share](EvictionQueue):
+//! There are three groups. Each purges its oldest task first, unless that task's kind is within its [share](EvictionQueue):
 //!
 //! - *Runs*: the newest runs of each existing schedule.
 //! - *Failures*.
-//! - *Others*, to which the general limits apply. Worker tasks are exempt from the limit of count, because their results would
+//! - *Others*, to which the general limits apply. Worker tasks are exempt from the count limit, because their results would
 //!   otherwise last only seconds on a busy cluster.
 //!
-//! A run that is no longer among the newest joins the failures or the others. A failure beyond the failures' limits joins the
-//! others. So no task is forgotten earlier than it would be without the first two groups. Nothing of this is written down: a
-//! task's record tells its group.
+//! A run that is no longer among the newest moves to the failures or the others. A failure beyond the failures' limits moves to
+//! the others. The first two groups therefore never shorten a task's retention. Groups are not persisted: they are derived from
+//! the tasks' records.
 //!
-//! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts towards the limit of
-//! bytes only, or with [`Hold::Pending`] or [`Hold::Archive`] towards no limit.
+//! A task that exceeds the limits and has a [`Hold`] leaves the others until the hold ends. It then counts toward the byte limit
+//! only, or with [`Hold::Pending`] or [`Hold::Archive`] toward no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
@@ -36,7 +36,7 @@ const ATTACHED_SHARE: u64 = 4;
 /// Divisor for the bytes of finished tasks; 2 means that worker tasks yield to other tasks while they occupy more than one half.
 const RESULTS_SHARE: u64 = 2;
 
-/// Time at which a task finished, in milliseconds since 1970, and the task. Finished tasks are sorted by this.
+/// The sort key of a finished task: its finish time in Unix milliseconds, and its ID.
 pub(super) type End = (u64, TaskId);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns the bytes that count towards the limit of bytes.
+    /// Returns the bytes that count toward the byte limit.
     fn counted_bytes(&self) -> u64 {
         if self.is_pending() { 0 } else { self.bytes }
     }
@@ -75,7 +75,7 @@ impl Entry {
     }
 }
 
-/// Index of all finished tasks, which decides which of them are forgotten first.
+/// The index of all finished tasks, which determines the order in which they are purged.
 #[derive(Debug, Default)]
 pub(super) struct Finished {
     all: BTreeMap<End, Entry>,
@@ -210,7 +210,7 @@ impl Finished {
         if let Some(entry) = self.take(end) {
             let entry = Entry { group: Group::Held(hold), ..entry };
             if entry.is_pending() {
-                // The tasks that are pending on this one would be examined in vain, again and again.
+                // Prevents repeated, useless checks of the tasks that are pending on this one.
                 self.resolved.remove(&end.1);
             }
             self.put(end, entry);
@@ -256,15 +256,15 @@ impl Finished {
         }
     }
 
-    /// Handles the removal of a schedule: its runs need not be kept for longer than other tasks any more.
+    /// Handles the removal of a schedule, whose runs then lose their extended retention.
     pub(super) fn schedule_removed(&mut self, schedule: &ScheduleName) {
         if self.runs_of.contains_key(schedule) {
             self.unsettled.insert(schedule.clone());
         }
     }
 
-    /// Finds failed tasks and runs of schedules that have been kept for long enough. From now on, these are treated like other
-    /// finished tasks. At most `limit` tasks of each group are changed.
+    /// Ends expired holds, and the extended retention of failures and scheduled runs that exceed their limits. Changes at most
+    /// `limit` tasks of each group.
     pub(super) fn settle(
         &mut self,
         retention: &Retention,
@@ -307,14 +307,14 @@ impl Finished {
         }
     }
 
-    /// Returns true if the limit of bytes requires a purge. Failures and runs beyond their share do not count, because they yield
-    /// as soon as [`settle`](Self::settle) reaches them.
+    /// Returns true if the byte limit requires a purge. Failures and runs beyond their share do not count, because they become
+    /// purgeable as soon as [`settle`](Self::settle) reaches them.
     fn is_full(&self, retention: &Retention) -> bool {
         let unsettled = self.outliving_bytes.saturating_sub(retention.bytes / OUTLIVING_SHARE);
         self.bytes.saturating_sub(unsettled) > retention.bytes
     }
 
-    /// Returns the next task without a hold that exceeds the limits. Only the limit of bytes applies to tasks that finished within
+    /// Returns the next task without a hold that exceeds the limits. Only the byte limit applies to tasks that finished within
     /// `fresh`.
     pub(super) fn surplus(
         &self,
@@ -333,11 +333,11 @@ impl Finished {
         unheld.min_by_key(|end| (results_yield && !self.results.contains(end), *end))
     }
 
-    /// Returns a task whose hold has to yield, because the limit of bytes is exceeded. `last_resort` tells that there is no
+    /// Returns a task whose hold must be overridden because the byte limit is exceeded. `last_resort` is true if there is no
     /// [`surplus`](Self::surplus).
     ///
-    /// Of the tasks that are retained with others, this is the one that was submitted first in its account. A prerequisite precedes
-    /// its dependents, so none of that task's prerequisites is in that account.
+    /// Of the tasks that are retained with others, this is the one that was submitted first in its account. A prerequisite
+    /// precedes its dependents, so none of that task's prerequisites is in that account.
     pub(super) fn excess(&self, retention: &Retention, last_resort: bool) -> Option<End> {
         if !self.is_full(retention) {
             return None;
@@ -348,7 +348,7 @@ impl Finished {
         self.attached.victim().map(|(_, end)| end)
     }
 
-    /// Ends the special treatment of a task. A failed run is treated like other failed tasks first.
+    /// Moves a task to the others, or a failed run to the failures.
     pub(super) fn pass_on(&mut self, end: End) {
         if let Some(entry) = self.take(end) {
             let group = match entry.group {
@@ -441,7 +441,7 @@ impl Finished {
     }
 }
 
-/// Returns the first task that is filed under `owner`.
+/// Returns the first task that is indexed under `owner`.
 fn first_of(held: &BTreeSet<(TaskId, End)>, owner: TaskId) -> Option<End> {
     let (id, end) = held.range((owner, (0, TaskId::from_u128(0)))..).next()?;
     (*id == owner).then_some(*end)

@@ -40,10 +40,10 @@ pub const READER: Duration = Duration::from_secs(300);
 pub(super) enum Hold {
     /// A client may need the task until this time, in milliseconds since 1970.
     Until(u64),
-    /// The task belongs to this other task.
+    /// The task is retained as long as this other task.
     With(TaskId),
-    /// The task belongs to this other task, which cannot be purged: it may still run, or has this hold itself. The task is treated
-    /// like the blocked task that it would otherwise be, so only the budget of the log limits it.
+    /// The task is retained with this other task, which cannot be purged because it may still run or has this hold itself. The
+    /// held task is treated like the blocked task that it would otherwise be, so only the log's budget limits it.
     Pending(TaskId),
     /// The task waits for the archive, whose backlog has a limit of its own.
     Archive,
@@ -82,7 +82,7 @@ impl Database {
         }
     }
 
-    /// Returns the reason to retain a finished task; none if it can be purged.
+    /// Returns the reason to retain a finished task, or `None` if it can be purged.
     pub(super) fn hold_on(&self, task: &Task, now_ms: u64) -> Option<Hold> {
         let inherited = if task.order < self.term.first_order { self.term.inherited_until_ms } else { 0 };
         let last_start = task.rate().zip(task.attempts.last());
@@ -96,10 +96,10 @@ impl Database {
             .or((until_ms > now_ms).then_some(Hold::Until(until_ms)))
     }
 
-    /// Returns the next step towards the purge of a task whose hold has to yield to the limit of bytes.
+    /// Returns the next step toward purging a task whose hold the byte limit overrides.
     ///
-    /// The task's owner is purged first. An owner that has an owner itself gets its hold instead, and so becomes the next task to
-    /// yield. A chain is thus climbed once, one task per step.
+    /// The task's owner is purged first. An owner that has an owner itself receives a hold instead, which makes it the next
+    /// candidate for eviction. A chain is thus traversed once, one task per step.
     pub(super) fn evict(&self, end: End) -> Step {
         let step =
             |end: End| self.hold_by_owner(end.1).map_or(Step::Purge(end), |hold| Step::Hold(end, hold));

@@ -1,6 +1,6 @@
-//! The time from which the database knows every finished task. An outbox relay can safely repeat a submission from after that time.
+//! The time since which the ID of every finished task is retained. An outbox relay can safely repeat any later submission.
 //!
-//! **Invariant:** the stored time is written before the changes that forget a later task.
+//! **Invariant:** the stored time is written before the changes that discard the ID of a later task.
 
 use super::Database;
 use crate::record::Owner;
@@ -21,7 +21,7 @@ impl Database {
         now_ms.saturating_sub(forgotten_ms)
     }
 
-    /// Stores the time at which the latest forgotten task had finished.
+    /// Stores the latest finish time of any task whose ID has been discarded.
     pub(super) fn save_horizon(&mut self) {
         let forgotten_ms = std::mem::take(&mut self.purged.forgotten_ms);
         if self.entry::<u64>(Owner::Retention, ENTRY).is_some_and(|stored| stored < forgotten_ms) {

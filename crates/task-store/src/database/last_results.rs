@@ -18,7 +18,7 @@ use crate::record::{Owner, Task};
 /// Number of runs that a job lists.
 const JOB_RUNS_MAX: usize = 10;
 
-/// Length of the detail in a stored summary, in bytes. It keeps the summary smaller than the record that it replaces.
+/// Maximum length of the detail in a stored summary, in bytes, so that the summary is smaller than the record that it replaces.
 const DETAIL_BYTES_MAX: usize = 80;
 
 /// A run of a job, with its position in the order of submission.

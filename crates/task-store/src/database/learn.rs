@@ -1,4 +1,4 @@
-//! Builds the database from the log: all at once at the start of a term, or change by change on a standby.
+//! Builds the database from the log: in full at the start of a term, or incrementally on a standby.
 
 use bytes::Bytes;
 use coord::log::{Changed, Live};
@@ -10,8 +10,7 @@ use super::accounts::narrow;
 use super::ages::Ages;
 use crate::record::{self, Account, Record, Task, Unreadable};
 
-/// Change of one record in the log: its key, and its new content, decoded and encoded. None means that the record was
-/// deleted.
+/// A change of one log record: its key, and its new content in decoded and encoded form, or `None` if it was deleted.
 type RecordUpdate = (u128, Option<(Record, Bytes)>);
 
 impl Database {
@@ -97,7 +96,7 @@ impl Database {
                 Record::Configured(configured) => self.settings.replay_configured(*configured),
             }
         }
-        // Below level 3 the leader writes no final states, so a standby records what it sees.
+        // Below level 3 the leader writes no final states, so a standby records the ones that it observes.
         for (id, finished_ms) in succeeded {
             if self.purged.get(id).is_none() {
                 self.purged.add(id, Account::default(), TaskState::Succeeded, finished_ms);
@@ -133,7 +132,7 @@ impl Database {
         self.take_out(id)
     }
 
-    /// Removes a task from the indices, but not its idempotency key. Returns none if the task does not exist.
+    /// Removes a task from the indices, but not its idempotency key. Returns `None` if the task does not exist.
     pub(super) fn take_out(&mut self, id: TaskId) -> Option<Box<Task>> {
         let mut task = self.tasks.remove(id.as_u128())?;
         self.accounts.remove(&mut task);
@@ -181,7 +180,7 @@ mod tests {
         news.collect()
     }
 
-    /// Everything that a term looks at, in words.
+    /// Formats all state that a leader reads, for comparison.
     fn shown(db: &Database) -> String {
         let by_state: Vec<_> = db.by_state.iter().filter(|(_, ids)| !ids.is_empty()).collect();
         format!(
@@ -195,7 +194,7 @@ mod tests {
     }
 
     proptest! {
-        /// Told bit by bit, somebody knows in the end what a replay of the whole finds.
+        /// Applying the changes incrementally produces the same database as a full replay.
         #[test]
         fn bit_by_bit_is_the_whole(acts in prop::collection::vec((0..7u8, 1..9u128, any::<bool>()), 1..80)) {
             let (mut leader, mut standby) = (Database::default(), Database::default());
@@ -206,7 +205,7 @@ mod tests {
                 match act {
                     0 if !known => {
                         let mut new = task(id, TaskState::Queued, None);
-                        // No two tasks that are there have one key, as submitting has it.
+                        // Admission ensures that no two retained tasks share a key.
                         new.spec.idempotency_key = (id % 2 == 0).then(|| format!("key-{id}"));
                         new.submitted_ms = now;
                         leader.insert(new);
@@ -232,7 +231,7 @@ mod tests {
             }
             let live = log.into_iter().filter_map(|(key, (revision, body))| Some(Live { key, revision, body: body? }));
             let replayed = Database::replay(live).expect("readable");
-            // When the newest was accepted is known for longer than it is there.
+            // A standby retains the newest submission time even after that task is purged.
             standby.newest_ms = replayed.newest_ms;
             prop_assert_eq!(shown(&standby), shown(&replayed));
         }

@@ -1,5 +1,5 @@
-//! Pages of the task list. A request walks a sorted index from its cursor on and visits a bounded number of entries, whatever the
-//! filter. The client asks for more with the cursor that it gets.
+//! Pagination of the task list. A request scans a sorted index from its cursor and visits a bounded number of entries, regardless
+//! of the filter. The client requests the next page with the returned cursor.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,13 +13,13 @@ use proto::task::TaskState;
 use super::Database;
 use crate::record::{Page, Task};
 
-/// Number of tasks that one page of a list may have.
+/// Maximum number of tasks in one page.
 const PAGE_MAX: usize = 1_000;
 
-/// Number of tasks that one request for a list may examine. This takes a few milliseconds, in which the leader does nothing else.
+/// Maximum number of tasks that one list request examines. Examining them blocks the leader for a few milliseconds.
 const VISITS_MAX: usize = 5_000;
 
-/// A page of a task list, with the effort that it took.
+/// A page of a task list, with the cost of producing it.
 #[derive(Debug)]
 struct Listed {
     page: TaskPage,
@@ -28,14 +28,13 @@ struct Listed {
     visited: usize,
 }
 
-/// Last task of a page. The next page starts behind it.
+/// The position of a page's last task, after which the next page starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 pub enum Cursor {
     /// The list is sorted by submission. The value is the task's number in the order of submission.
     #[strum(to_string = "s{0}")]
     Order(u64),
-    /// The list is sorted by the times at which tasks finished. The values are this time, in milliseconds since 1970, and the
-    /// task.
+    /// The list is sorted by finish time. The values are that time, in Unix milliseconds, and the task's ID.
     #[strum(to_string = "e{0}-{1}")]
     End(u64, TaskId),
 }
@@ -53,8 +52,8 @@ impl FromStr for Cursor {
 }
 
 impl Database {
-    /// Returns a page of tasks, those submitted last first. If the filter names times at which tasks finished, those finished
-    /// last come first.
+    /// Returns a page of tasks, most recently submitted first. If the filter selects by finish time, the most recently finished
+    /// tasks come first.
     ///
     /// # Errors
     /// The filter's cursor is malformed, or comes from a list that is sorted differently.
@@ -67,7 +66,7 @@ impl Database {
         let after = filter.after.as_deref().map(|text| cursor(text, by_end)).transpose()?;
         let states: BTreeSet<TaskState> = filter.state.iter().chain(&filter.states).copied().collect();
         let limit = filter.limit.map_or(PAGE_MAX, |limit| (limit as usize).clamp(1, PAGE_MAX));
-        // Tasks behind one that is older than `since_ms` by the greatest disorder are all too old.
+        // Once a task is older than `since_ms` by more than `disorder_ms`, all earlier submissions are too old as well.
         let too_old = filter.since_ms.map(|since| since.saturating_sub(self.disorder_ms));
 
         let mut page = TaskPage {
@@ -101,9 +100,8 @@ impl Database {
         Ok(Listed { page, visited })
     }
 
-    /// Calls `found` for the tasks behind `after` that match the filter, those submitted last first, or those that ended last if the
-    /// filter names times at which tasks finished. Examines at most 5,000 tasks. Returns the place from which the search
-    /// goes on; none if it has come to its end.
+    /// Calls `found` for each task after the cursor `after` that matches the filter, in the same order as `list`. Examines at
+    /// most 5,000 tasks. Returns the cursor from which to continue, or `None` if the search is complete.
     pub fn search(
         &self,
         filter: &ListFilter,
@@ -130,7 +128,7 @@ impl Database {
         None
     }
 
-    /// Returns how many tasks match the filter. None if each task would have to be examined to find out.
+    /// Returns the number of tasks that match the filter, or `None` if counting them would require a full scan.
     fn total(&self, filter: &ListFilter, states: &BTreeSet<TaskState>) -> Option<u64> {
         let bare = ListFilter {
             state: filter.state,
@@ -232,7 +230,7 @@ mod tests {
         sized(15_000, 100_000)
     }
 
-    /// One accepted each millisecond, one in ten failed, one in a hundred named; the clock goes back once.
+    /// Builds a database with one submission per millisecond: 10% failed and 1% named. The clock steps back once.
     fn many() -> Database {
         let (mut db, finished) = (Database::default(), finished());
         for n in 0..finished {
@@ -247,7 +245,7 @@ mod tests {
         db
     }
 
-    /// Every page of a list, the most that one of them cost, and how many there were.
+    /// Reads every page of a list. Returns the tasks, the highest cost of any page, and the number of pages.
     fn all(db: &Database, filter: &ListFilter) -> (Vec<u64>, usize, usize) {
         let (mut found, mut visited, mut pages) = (Vec::new(), 0, 0);
         let mut filter = filter.clone();
@@ -275,7 +273,7 @@ mod tests {
 
         let whole = all(&db, &ListFilter::default());
         assert_eq!(whole, (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
-        // By state: nothing but what matches is looked at.
+        // A state filter visits only matching tasks.
         let failed = ListFilter { state: Some(TaskState::Failed), limit: Some(500), ..ListFilter::default() };
         assert_eq!(all(&db, &failed), (newest(&|n| n % 10 == 0), 500, pages(500) / 10));
         assert_eq!(db.listed(&failed).expect("listed").page.total, Some(finished / 10));
@@ -284,7 +282,7 @@ mod tests {
             ..ListFilter::default()
         };
         assert_eq!(all(&db, &both), (newest(&|_| true), PAGE_MAX, pages(PAGE_MAX)));
-        // What few match costs no request more than its share, and all of them together no more than one pass.
+        // A selective filter costs at most `VISITS_MAX` per request, and one full scan in total.
         let named = ListFilter { name: Some("py-".to_owned()), ..ListFilter::default() };
         assert_eq!(all(&db, &named), (newest(&|n| n % 100 == 7), VISITS_MAX, pages(VISITS_MAX)));
         assert_eq!(db.listed(&named).expect("listed").page.total, None, "it would have to look at each");
@@ -294,7 +292,7 @@ mod tests {
             ..ListFilter::default()
         };
         assert_eq!(all(&db, &one).0, [finished - 93]);
-        // What is too old ends it, by as much earlier as the clock ever went back.
+        // The scan stops at the first task that is too old, allowing for the largest backward step of the clock.
         let late = ListFilter { since_ms: Some(finished - 10), ..ListFilter::default() };
         let (found, visited, pages) = all(&db, &late);
         assert_eq!((found, pages), (newest(&|n| n >= finished - 10), 1));
@@ -303,7 +301,7 @@ mod tests {
         let around =
             ListFilter { since_ms: Some(back - 10), until_ms: Some(back + 10), ..ListFilter::default() };
         assert_eq!(all(&db, &around).0, newest(&|n| (back - 10..back + 10).contains(&n) && n != back));
-        // By end: the index has them in that order.
+        // A filter on the finish time uses the index of finished tasks.
         let ended = ListFilter {
             ended_since_ms: Some(150),
             ended_until_ms: Some(1_150),
@@ -321,7 +319,7 @@ mod tests {
         for n in 0..20 {
             db.insert(task(u128::from(finished() + n + 1) << 64, TaskState::Queued, None));
         }
-        // The very task that the cursor names is forgotten.
+        // The task that the cursor refers to is purged.
         let retention = crate::Retention { count: 0, failed_count: 0, ..crate::Retention::default() };
         db.expire(&retention, 0, usize::MAX);
         let next =

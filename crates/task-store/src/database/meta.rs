@@ -1,4 +1,4 @@
-//! Cluster-wide values in the database: fence durations, and the users and abilities that nodes offer.
+//! Cluster-wide values in the database: fence durations, and the users and capabilities that nodes offer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ impl Database {
         &self.meta
     }
 
-    /// Records for how long runners may usually go on without contact to the leader. A shorter time than the recorded one is
+    /// Records the usual time for which runners may run attempts without leader contact. A shorter time than the recorded one is
     /// ignored, because runners may still rely on the longer one.
     pub fn granted(&mut self, fence_after: Duration) {
         let ms = u64::try_from(fence_after.as_millis()).unwrap_or(u64::MAX);
@@ -24,8 +24,8 @@ impl Database {
         }
     }
 
-    /// Replaces the usual time without contact to the leader, the times for planned restarts and the revocations, in one record.
-    /// The caller guarantees that together they cover every right that is still in force.
+    /// Replaces the usual fence duration, the extensions for planned restarts and the revocations, in one record. The caller
+    /// guarantees that together they cover every right that is still in force.
     pub fn set_fences(
         &mut self,
         usual_ms: u64,
@@ -37,7 +37,7 @@ impl Database {
         self.meta_dirty = true;
     }
 
-    /// Records that the runner on `node` may go on for longer than usual without contact to the leader.
+    /// Records that the runner on `node` may run attempts for longer than usual without leader contact.
     pub fn extend(&mut self, node: &NodeId, right: Duration) {
         let ms = u64::try_from(right.as_millis()).unwrap_or(u64::MAX);
         if self.meta.extended().all(|(known, granted)| known != node || granted < right) {
@@ -48,8 +48,7 @@ impl Database {
         }
     }
 
-    /// Records that a planned restart of the node is over, so that the usual time without contact to the leader applies to it
-    /// again.
+    /// Records that the node's planned restart is complete, so that the usual fence duration applies to it again.
     pub fn end_extension(&mut self, node: &NodeId) {
         if self.meta.extended().any(|(known, _)| known == node) {
             self.meta.change(|_, extended| {
@@ -59,7 +58,7 @@ impl Database {
         }
     }
 
-    /// Records which users and abilities a node offers to the commands that it runs.
+    /// Records the users and capabilities that a node offers to the commands that it runs.
     pub fn allowed(&mut self, offered: &[String], wall_ms: u64) {
         self.meta_dirty |= self.meta.offer(offered, wall_ms);
     }

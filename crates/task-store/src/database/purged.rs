@@ -1,4 +1,4 @@
-//! Final states of purged tasks, so that a repeated submission, a waiter and a dependent task still get the right answer.
+//! Final states of purged tasks, which repeated submissions, waiting clients and dependent tasks still need.
 //!
 //! States are collected in pages, each of which is one record of the log and belongs to one account. An expired page shrinks to
 //! the states that retained tasks name as prerequisites, and is deleted with the last of them.
@@ -38,7 +38,7 @@ struct Page {
     account: Account,
 }
 
-/// Ids and final states of purged tasks, and the changes that have yet to be written to the log.
+/// IDs and final states of purged tasks, and the changes that have yet to be written to the log.
 #[derive(Debug, Default)]
 pub(super) struct Purged {
     /// For each task, the number of its page and its final state.
@@ -62,7 +62,7 @@ pub(super) struct Purged {
     seen: BTreeSet<TaskState>,
     /// Changed or deleted pages, with their revisions.
     dirty: BTreeMap<u64, u64>,
-    /// The latest time at which a recently forgotten task had finished, in Unix milliseconds.
+    /// The latest finish time of the tasks whose IDs were recently discarded, in Unix milliseconds.
     pub(super) forgotten_ms: u64,
 }
 
@@ -138,7 +138,7 @@ impl Purged {
         }
     }
 
-    /// Drops a local state because a leader has accepted a new task with this id.
+    /// Drops a local state because a leader has accepted a new task with this ID.
     pub(super) fn reused(&mut self, id: TaskId) {
         if self.states.get(id.as_u128()).is_some_and(|(number, _)| *number < STORED_FIRST) {
             self.states.remove(id.as_u128());

@@ -1,4 +1,4 @@
-//! Queries for tasks: by id prefix, by state and by revision.
+//! Queries for tasks: by ID prefix, by state and by revision.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use proto::task::{TaskState, TaskView};
 use super::Database;
 use crate::record::{Page, Task, purged_view};
 
-/// Minimum number of digits in an abbreviated task id. Shorter prefixes would often match several tasks.
+/// Minimum number of digits in an abbreviated task ID. Shorter prefixes would often match several tasks.
 const PREFIX_DIGITS_MIN: usize = 4;
 
-/// Number of finished tasks that are examined to find those that ended last.
+/// Maximum number of finished tasks that `last_ended` examines.
 const ENDED_VISITS_MAX: usize = 20_000;
 
 impl Database {
-    /// Returns the task whose id begins with `prefix`.
+    /// Returns the task whose ID begins with `prefix`.
     ///
     /// # Errors
     /// The prefix is malformed, or no task or several tasks match.
@@ -86,7 +86,7 @@ impl Database {
         ids.filter_map(|(_, id)| self.get(*id))
     }
 
-    /// Returns the tasks that ended last, oldest first: at most `count` that failed and `count` others.
+    /// Returns the most recently finished tasks, oldest first: at most `count` failures and `count` others.
     pub fn last_ended(&self, count: usize) -> Vec<&Task> {
         let (mut failed, mut others) = (0, 0);
         let newest = self.finished.range(..).rev().take(ENDED_VISITS_MAX).filter_map(|(_, id)| self.get(id));
@@ -107,7 +107,7 @@ impl Database {
         self.finished.range(..).next_back().map_or(0, |(at, _)| at).max(self.newest_ms)
     }
 
-    /// Returns true if the task has changed since the revision `known`, is finished, or does not exist any more.
+    /// Returns true if the task has changed since the revision `known`, is finished, or no longer exists.
     pub fn has_changed(&self, id: TaskId, known: u64) -> bool {
         self.get(id).is_none_or(|task| task.revision > known || task.state().is_final())
     }

@@ -1,8 +1,8 @@
-//! Retention: which final tasks and idempotency keys are forgotten, and when. Failures and the newest runs of schedules outlive
-//! other tasks, and so do tasks with a [hold](super::holds). The id and final state of a purged task [remain](super::purged).
+//! Retention: when finished tasks and idempotency keys are purged. Failures, the newest runs of schedules and tasks with a
+//! [hold](super::holds) are retained longer than others. The ID and final state of a purged task [remain](super::purged).
 //!
-//! An idempotency key is taken until its task has ended, and for [`Retention::idempotency_age`] after that, whether the task is
-//! still kept or not. Then the key is free for a new task, even while the old one can still be shown.
+//! An idempotency key is taken until its task has finished, and for [`Retention::idempotency_age`] after that, whether or not the
+//! task is retained. The key is then free for a new task, even if the old task is still retained.
 
 use coord::log::BodyRef;
 use proto::task::{TaskSpec, TaskState};
@@ -65,8 +65,8 @@ impl Database {
         self.kept_keys.get(self.kept_by_task.get(purged.as_u128())?)
     }
 
-    /// Records the final states of a new task's prerequisites that only an idempotency key still tells, because the key may
-    /// expire before the task.
+    /// Records the final states of a new task's prerequisites that remain only in the record of an idempotency key, because the
+    /// key may expire before the task.
     pub(super) fn record_prerequisites(&mut self, task: &Task) {
         for id in task.spec.rules().after.iter().map(|dependency| dependency.task) {
             if let Some(&Key { state, finished_ms, account, .. }) = self.key_of(id)
@@ -77,7 +77,7 @@ impl Database {
         }
     }
 
-    /// Returns true if no task may have this id, because the log uses it as the key of another kind of record.
+    /// Returns true if no task may have this ID, because the log uses it as the key of another kind of record.
     pub fn is_reserved(&self, id: TaskId) -> bool {
         let key = id.as_u128();
         key == record::META_KEY
@@ -98,12 +98,11 @@ impl Database {
         self.finished.bytes()
     }
 
-    /// Purges finished tasks, final states and idempotency keys that need not be retained any longer, at most `limit` of each.
-    /// Returns the purged tasks. A task with an attempt that may still run is retained, because the next leader has to know about
-    /// that attempt.
+    /// Purges expired tasks, final states and idempotency keys, at most `limit` of each. Returns the purged tasks. A task with an
+    /// attempt that may still run is retained, because the next leader needs the record of that attempt.
     pub fn expire(&mut self, retention: &Retention, now_ms: u64, limit: usize) -> Vec<Task> {
         let before_ms = now_ms.saturating_sub(millis(retention.age));
-        // A task that seems to finish in the future has the time of a wrong clock.
+        // A finish time in the future comes from an incorrect clock.
         let fresh = now_ms.saturating_sub(self.term.fresh_ms) + 1..=now_ms;
         let schedules = &self.schedule_names;
         self.finished.settle(retention, now_ms, |name| schedules.contains_key(name), limit);
@@ -161,14 +160,14 @@ impl Database {
             .is_some_and(|(it, task)| it.holds(task, held))
     }
 
-    /// Replaces the record of a finished task by its final state and its idempotency key, as far as these have not expired.
+    /// Replaces the record of a finished task with its final state and its idempotency key, unless these have expired.
     fn purge(&mut self, (at, id): End, retention: &Retention, now_ms: u64) -> Option<Task> {
         let task = self.bury(id)?;
         self.summarize(&task);
         self.unarchived.iter_mut().for_each(|backlog| backlog.purged(&task, at));
         let account = Account::of(&task);
         let is_within = |age| at >= now_ms.saturating_sub(millis(age));
-        // An older state of this id, which a failed leader may have left, has to be replaced in any case.
+        // An older state of this ID, which a failed leader may have left, must always be replaced.
         if is_within(retention.state_age) || self.purged.is_needed(id) || self.purged.get(id).is_some() {
             self.purged.add(id, account, task.state(), at);
         } else {
@@ -206,8 +205,7 @@ impl Database {
         Some(task)
     }
 
-    /// Stores the idempotency key of a task that is being forgotten, so that another submission with the same key is still
-    /// recognised.
+    /// Stores the idempotency key of a task that is being purged, so that a repeated submission is still recognized.
     fn keep_key(&mut self, kept: Key) {
         let key = key_key(&kept.key);
         self.free_key(key);
@@ -216,7 +214,7 @@ impl Database {
         self.load_key(key, kept);
     }
 
-    /// Adds the idempotency key of a forgotten task to the indices.
+    /// Adds the idempotency key of a purged task to the indices.
     pub(super) fn load_key(&mut self, key: u128, kept: Key) {
         self.kept_by_end.insert(kept.account, (kept.finished_ms, key), 1);
         self.kept_by_task.insert(kept.task.as_u128(), key);
@@ -224,7 +222,7 @@ impl Database {
         self.kept_keys.insert(key, kept);
     }
 
-    /// Removes the idempotency key of a forgotten task from the indices. Its record in the log is not touched.
+    /// Removes the idempotency key of a purged task from the indices, but not from the log.
     pub(super) fn unload_key(&mut self, key: u128) -> Option<Key> {
         let kept = self.kept_keys.remove(&key)?;
         self.kept_by_end.remove(kept.account, (kept.finished_ms, key), 1);
@@ -235,7 +233,7 @@ impl Database {
         Some(kept)
     }
 
-    /// Deletes the idempotency key of a forgotten task, so that it can be used again.
+    /// Deletes the idempotency key of a purged task, so that it can be used again.
     pub(super) fn free_key(&mut self, key: u128) {
         let Some(kept) = self.unload_key(key) else { return };
         self.keys_dirty.remove(&key);
@@ -254,7 +252,7 @@ impl Database {
     }
 }
 
-/// Returns the task's place among the finished tasks; none if it has not finished, or if one of its attempts may still run.
+/// Returns the task's key among the finished tasks, or `None` if it is unfinished or one of its attempts may still run.
 pub(super) fn purgeable(task: &Task) -> Option<End> {
     let over = task.attempts.iter().all(|attempt| attempt.end.is_some());
     task.finished_ms.filter(|_| over).map(|at| (at, task.id))
@@ -310,7 +308,7 @@ mod tests {
         assert_eq!(db.open_len(), 1);
     }
 
-    /// The same tasks, to be written again.
+    /// Returns a database with copies of all tasks, marked as unwritten.
     fn many_again(db: &Database) -> Database {
         let mut again = Database::default();
         for task in db.iter() {
@@ -334,13 +332,13 @@ mod tests {
         let rule = Retention { count: 3, failed_age: Duration::from_millis(38), ..hours(1, 1) };
         db.expire(&rule, 30, usize::MAX);
         assert_eq!(left(&db), [1, 2, 3, 4, 28, 29, 30]);
-        // The next leader knows it from the tasks.
+        // The next leader derives the groups from the tasks' records.
         let mut db = replayed(&mut db);
         db.expire(&rule, 40, usize::MAX);
         assert_eq!(left(&db), [2, 3, 4, 28, 29, 30], "one is too old, and the others are as many as may be");
         db.expire(&Retention { failed_count: 2, ..rule }, 40, usize::MAX);
         assert_eq!(left(&db), [3, 4, 28, 29, 30]);
-        // One that is retried is open again, and may succeed.
+        // A retried task is unfinished again, and may succeed.
         db.change(TaskId::from_u128(3), |task| (task.state, task.finished_ms) = (TaskState::Queued, None));
         db.change(TaskId::from_u128(3), |task| {
             (task.state, task.finished_ms) = (TaskState::Succeeded, Some(29));
@@ -400,7 +398,7 @@ mod tests {
         (1..=2).for_each(|n| run(&mut db, n, 0));
         (3..=20).for_each(|n| run(&mut db, n, 1));
         let rule = Retention { count: 1, schedule_count: 3, ..hours(1, 1) };
-        // However little is done at a time.
+        // The result is the same with the smallest limit per call.
         (0..100).for_each(|_| drop(db.expire(&rule, 2 * HOUR_MS, 1)));
         assert_eq!(left(&db), [1, 2, 18, 19, 20]);
         let runs: Vec<_> = db.last_runs(&names[1]).filter_map(Task::as_run).map(|run| run.ended_ms).collect();
@@ -427,7 +425,7 @@ mod tests {
         let at = |db: &mut Database, hour: u64| {
             db.set_wall(hour * HOUR_MS);
             db.expire(&rule, hour * HOUR_MS, usize::MAX);
-            // Whatever it is, the next leader finds the same.
+            // The next leader must reach the same result.
             *db = replayed(db);
             db.set_wall(hour * HOUR_MS);
             (db.get(first).is_some(), db.by_key("nightly", &rule).map(|(id, _)| id))
@@ -436,13 +434,13 @@ mod tests {
         assert_eq!(at(&mut db, 3), (false, Some(first)), "the task is forgotten, its key is not");
         assert_eq!(at(&mut db, 6), (false, Some(first)));
         assert_eq!(at(&mut db, 7), (false, None));
-        // The other way round: the task is there to look at, and its key makes a new one.
+        // The reverse case: the task is still retained, but its key is free for a new task.
         let rule = hours(9, 1);
         keyed(&mut db, 2, "nightly", 8 * HOUR_MS);
         db.set_wall(10 * HOUR_MS);
         assert_eq!(db.by_key("nightly", &rule), None);
         keyed(&mut db, 1, "nightly", 10 * HOUR_MS);
-        // By age, not by id: the newer one has the key, also after a replay.
+        // The key belongs to the newer task regardless of the IDs, including after a replay.
         let mut again = replayed(&mut db);
         for db in [&mut db, &mut again] {
             db.set_wall(10 * HOUR_MS);
@@ -476,7 +474,7 @@ mod tests {
             db.by_key("key-16", &rule).is_some() && db.by_key("key-15", &rule).is_none(),
             "the oldest go"
         );
-        // A new task takes its key back from the forgotten one's.
+        // A new task takes over the key of the purged one.
         keyed(&mut db, 99, "key-20", 31);
         assert_eq!(db.by_key("key-20", &rule).map(|(id, _)| id.as_u128()), Some(99));
         assert_eq!(replayed(&mut db).kept_keys.len(), 4);

@@ -12,7 +12,7 @@ use crate::record::Task;
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     steps: BTreeMap<(TaskId, u64), TaskId>,
-    /// The unfinished tasks of steps, each after the ID of its run.
+    /// Pairs of a run and an unfinished task of one of its steps.
     unfinished: BTreeSet<(TaskId, TaskId)>,
     of_jobs: BTreeMap<(JobName, u64), TaskId>,
     /// The number of tasks in `steps`, by state.

@@ -94,9 +94,8 @@ impl Database {
         keys.filter_map(|(_, key)| self.schedules.get(key))
     }
 
-    /// Returns the key of the schedule that created `task`, and the due time for which it did. None if the schedule's record
-    /// already shows this due time as handled. The record lacks it if an earlier leader failed after writing the task and before
-    /// writing the schedule.
+    /// Returns the key of the schedule that created `task` and the tick's time, if the schedule's record does not show that tick
+    /// as handled. This happens if an earlier leader failed after writing the task and before writing the schedule.
     pub fn undecided_tick(&self, task: &Task) -> Option<(u128, u64)> {
         let origin = task.regular_origin().filter(|origin| !origin.triggered)?;
         let schedule = self.schedule(&origin.schedule)?;

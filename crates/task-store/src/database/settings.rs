@@ -1,5 +1,5 @@
-//! Settings of operators as the log keeps them: one record for each drained node, for the pause and for each quota, and one for the
-//! revision of the cluster's configuration.
+//! Operator settings in the log: one record for each drained node, for the pause, for each quota, and for the revision of the
+//! cluster's configuration.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use proto::{Epoch, NodeId};
 
 use crate::record::{self, Configured, DrainedNode, KindPause, KindQuota, Pause};
 
-/// What operators have set: drained nodes, a pause, and quotas. Includes the changes that have yet to be written to the log.
+/// The operator settings: drains, the pause and quotas. Includes the changes that have yet to be written to the log.
 #[derive(Debug, Default)]
 pub struct Settings {
     nodes: BTreeMap<NodeId, DrainedNode>,
@@ -24,7 +24,7 @@ pub struct Settings {
     /// than its removal.
     revision_next: u64,
     unwritten: BTreeMap<u128, Change>,
-    /// Change that has to be written after everything else, because it says that all of it was done.
+    /// The change that must be written last, because it marks all earlier ones as complete.
     unwritten_last: Option<Change>,
 }
 
@@ -72,7 +72,7 @@ impl Settings {
         }
     }
 
-    /// Returns who drained the node, why, and until when its attempts may run. None if the node is not drained.
+    /// Returns the author, reason and deadline of a node's drain, or `None` if the node is not drained.
     pub fn drain(&self, node: &NodeId) -> Option<&Drain> {
         self.nodes.get(node).map(|kept| &kept.drain)
     }
@@ -87,7 +87,7 @@ impl Settings {
         self.node_keys.get(&key)
     }
 
-    /// Returns who paused the cluster, and why. None if it is not paused.
+    /// Returns the author and reason of the cluster's pause, or `None` if it is not paused.
     pub fn paused(&self) -> Option<&Said> {
         self.pause.as_ref().map(|pause| &pause.said)
     }
@@ -119,25 +119,25 @@ impl Settings {
         self.quotas.iter().map(|(kind, kept)| (kind.as_str(), kept.quota))
     }
 
-    /// Returns true if the quota of this kind came with the cluster's configuration.
+    /// Returns true if the cluster's configuration defines the quota of this kind.
     pub fn is_configured(&self, kind: &str) -> bool {
         self.quotas.get(kind).is_some_and(|kept| kept.configured)
     }
 
-    /// Returns the revision of the cluster's configuration that schedules and quotas were last brought in line with. None if no
-    /// configuration ever had any.
+    /// Returns the configuration revision with which schedules and quotas were last reconciled, or `None` if no configuration has
+    /// ever defined any.
     pub fn configured(&self) -> Option<ConfigRevision> {
         self.configured.as_ref().map(|kept| kept.config)
     }
 
-    /// Returns true if the record of a setting has this key in the log, so that no task may have it as its id.
+    /// Returns true if the record of a setting has this key in the log, so that no task may have it as its ID.
     pub(super) fn has_key(&self, key: u128) -> bool {
         self.node_keys.contains_key(&key)
             || self.quota_keys.contains_key(&key)
             || [record::pause_key(), record::configured_key()].contains(&key)
     }
 
-    /// Drains a node or changes its drain. With none, the node is no longer drained.
+    /// Sets the drain of a node, or removes it if `drain` is `None`.
     pub fn set_drain(&mut self, node: &NodeId, drain: Option<Drain>) {
         let key = record::node_key(node);
         let revision = self.revision();
@@ -158,7 +158,7 @@ impl Settings {
         self.unwritten.insert(key, Change { key, revision, body, urgent: true });
     }
 
-    /// Keeps all waiting tasks from starting. With none, they may start again.
+    /// Pauses the start of all waiting tasks, or resumes it if `said` is `None`.
     pub fn set_pause(&mut self, said: Option<Said>) {
         let (key, revision) = (record::pause_key(), self.revision());
         self.pause = said.map(|said| Pause { revision, said });
@@ -166,8 +166,8 @@ impl Settings {
         self.unwritten.insert(key, Change { key, revision, body, urgent: true });
     }
 
-    /// Sets the quota of a kind of task. With none, the kind has no quota any more. A quota that came with the cluster's
-    /// configuration stays one of it. A paused kind stays paused.
+    /// Sets the quota of a kind, or removes it if `quota` is `None`. A quota from the cluster's configuration remains marked as
+    /// configured, and a paused kind stays paused.
     pub fn set_quota(&mut self, kind: &str, quota: Option<Quota>) {
         self.put_quota(kind, quota, self.is_configured(kind), self.kind_pause(kind));
     }
@@ -204,7 +204,7 @@ impl Settings {
         self.unwritten.insert(key, Change { key, revision, body, urgent: true });
     }
 
-    /// Records that schedules and quotas are in line with this revision of the cluster's configuration.
+    /// Records that schedules and quotas have been reconciled with this revision of the cluster's configuration.
     pub fn set_configured(&mut self, config: ConfigRevision) {
         let (key, revision) = (record::configured_key(), self.revision());
         let configured = Configured { revision, config };

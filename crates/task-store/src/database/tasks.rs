@@ -11,7 +11,7 @@ use crate::moved::Moved;
 use crate::record::{self, Charge, Returned, Task};
 
 impl Database {
-    /// Adds a new task behind all others in the order of submission.
+    /// Adds a new task at the end of the order of submission.
     pub fn insert(&mut self, mut task: Task) {
         task.order = self.order_next;
         task.revision = task.revision.max(self.revision_first);
@@ -45,7 +45,7 @@ impl Database {
         self.order_next = self.order_next.max(task.order.max(task.outcome_order) + 1);
         self.by_state.entry(task.state()).or_default().insert(task.order, task.id);
         if let Some(key) = &task.spec.idempotency_key {
-            // A key that was free again may belong to a newer task, too.
+            // An expired key may have been reused by a newer task.
             let older =
                 |id: &TaskId| self.tasks.get(id.as_u128()).is_none_or(|other| other.order < task.order);
             if self.keys.get(key).is_none_or(older) {
@@ -69,7 +69,7 @@ impl Database {
         self.tasks.insert(task.id.as_u128(), task);
     }
 
-    /// Changes a task, updates the indices, and marks the task to be written to the log. Returns none if it does not exist.
+    /// Changes a task, updates the indices, and marks the task to be written to the log. Returns `None` if it does not exist.
     ///
     /// `change` must not alter the time of submission, or the kind, idempotency key, unique key, origin or dependencies in the
     /// spec. These are indexed only when the task is inserted.
@@ -130,7 +130,7 @@ impl Database {
         if task.unsuccessful_attempts() > unsuccessful {
             *self.tally.failed_attempts.entry(task.spec.kind.clone()).or_default() += 1;
         }
-        // The last attempt can end after its task.
+        // The last attempt can finish after its task.
         if retention::purgeable(task).is_some_and(|end| !self.finished.is_pending(end)) {
             self.finished.resolve(id);
         }
@@ -153,7 +153,7 @@ impl Database {
         Some(result)
     }
 
-    /// Sets whether the configuration has a command to run after failures of tasks that name no command of their own.
+    /// Sets whether the configuration has a default failure hook, for tasks that specify none.
     pub fn set_hook_for_all(&mut self, there_is: bool) {
         self.hook_for_all = there_is;
     }
@@ -170,28 +170,28 @@ impl Database {
         }
     }
 
-    /// Stores when an attempt's process was started. The runner reports this time only together with the attempt's end.
+    /// Stores the start time of an attempt's process, which the runner reports only with the attempt's outcome.
     pub fn note_start(&mut self, attempt: AttemptId, started_ms: Option<u64>) {
         if let (Some(task), Some(ms)) = (self.tasks.get_mut(attempt.task.as_u128()), started_ms) {
             task.note_start(attempt.number, ms);
         }
     }
 
-    /// Stores the result or the error that a worker has returned. It is committed with the end of the attempt.
+    /// Stores the result or the error that a worker has returned. It is committed with the attempt's outcome.
     pub fn note_returned(&mut self, id: TaskId, returned: Option<Returned>) {
         if let Some(task) = self.tasks.get_mut(id.as_u128()) {
             task.returned = returned.map(Box::new);
         }
     }
 
-    /// Stores the resources that an attempt has used. They are committed with the end of the attempt.
+    /// Stores the resource usage of an attempt. It is committed with the attempt's outcome.
     pub fn note_usage(&mut self, attempt: AttemptId, usage: proto::task::Usage) {
         if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
             task.note_usage(attempt.number, usage);
         }
     }
 
-    /// Stores the leftover processes that were killed at the end of an attempt. They are committed with that end.
+    /// Stores the leftover processes that were killed when an attempt finished. They are committed with its outcome.
     pub fn note_leftovers(&mut self, attempt: AttemptId, leftovers: &proto::task::Leftovers) {
         if let Some(task) = self.tasks.get_mut(attempt.task.as_u128()) {
             task.note_leftovers(attempt.number, leftovers);

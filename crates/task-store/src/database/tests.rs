@@ -94,7 +94,7 @@ fn a_forgotten_id_that_comes_back_is_newer_than_its_tombstone() {
     let mut newest = 0;
     for term in [1, 1, 2] {
         if term == 2 {
-            // The next leader replays the log, and its tombstones are not among what lives.
+            // The next leader replays only live records, so it does not see the tombstones.
             database = Database::replay(vec![]).expect("readable");
             database.begin(Epoch(term));
         }

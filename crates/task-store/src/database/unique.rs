@@ -20,8 +20,8 @@ impl UniqueTasks {
     /// Updates the index after a task was added or has changed its state.
     pub(super) fn update(&mut self, task: &Task) {
         let Some(key) = key(&task.spec) else { return };
-        // A task that has run may resume from a checkpoint and has used up retries, so it cannot stand in for a new one.
-        // The same holds for a retried workflow and its recorded steps.
+        // A task that has run may resume from a checkpoint and has consumed retries, so it cannot substitute for a new one. The
+        // same applies to a retried workflow and its recorded steps.
         let is_fresh = || task.has_not_run() && !(task.run.is_some() && task.was_retried());
         if matches!(task.state(), TaskState::Scheduled | TaskState::Queued) && is_fresh() {
             self.0.insert((key, task.order), task.id);
@@ -38,7 +38,7 @@ impl UniqueTasks {
 }
 
 /// Returns `None` for a task with dependencies, which is never merged: the merged task would ignore either its dependencies or
-/// those of the other task. The same applies to the run of a past tick, which cannot stand in for another tick.
+/// those of the other task. The same applies to a backfill run, which cannot substitute for another tick.
 fn key(spec: &TaskSpec) -> Option<Key> {
     let rules = spec.rules();
     let is_backfill = spec.origin.as_deref().is_some_and(|origin| origin.backfill);

@@ -6,16 +6,16 @@ use proto::task::TaskState;
 
 use crate::record::Task;
 
-/// How much of its quota a kind of task uses, or how much a single task contributes to this.
+/// The quota usage of a kind, or the contribution of a single task to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
-    /// Number of tasks that wait, no matter for what.
+    /// Number of tasks that are waiting for any reason.
     pub queued: u64,
     /// Number of payload bytes of all tasks that have not finished.
     pub bytes: u64,
 }
 
-/// How much of its quota each kind of task uses.
+/// The quota usage of each kind.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     kinds: BTreeMap<String, Used>,
@@ -43,12 +43,12 @@ impl Usage {
         self.kinds.get(kind).copied().unwrap_or_default()
     }
 
-    /// Returns how much a task contributes to the use of its quota. Call this before the task is changed.
+    /// Returns a task's contribution to the quota usage. Call this before the task is changed.
     pub(super) fn before(&self, task: &Task) -> Used {
         if self.kinds.is_empty() { Used::default() } else { weigh(task) }
     }
 
-    /// Updates the use of a quota after a task has changed. `before` is what the task contributed before the change.
+    /// Updates the quota usage after a task has changed. `before` is the task's previous contribution.
     pub(super) fn reweigh(&mut self, task: &Task, before: Used) {
         if self.kinds.is_empty() {
             return;

@@ -50,7 +50,7 @@ impl Database {
         })
     }
 
-    /// Deletes a finished decision without retaining its final state. Has no effect until its end has been written.
+    /// Deletes a finished decision without retaining its final state. Has no effect until its outcome has been written.
     pub fn discard(&mut self, id: TaskId) {
         if self.get(id).filter(|task| task.is_decision()).and_then(purgeable).is_some()
             && !self.is_unwritten(id)

@@ -1,4 +1,4 @@
-//! Changes of the database on their way to the log.
+//! Collects the database's pending changes for the log.
 
 use coord::log::Change;
 use proto::TaskId;
@@ -34,12 +34,11 @@ impl Database {
         self.first.push(id);
     }
 
-    /// Returns the changes that have yet to be written to the log, and treats them as written. If the leader fails, possibly only
-    /// the first of them are found again. Therefore the order is such that nothing is marked as done before the task that was
-    /// created for it: commands that run after failures come first, and schedules come last. Behind them
-    /// stands only that they are in line with the cluster's configuration.
+    /// Returns the changes that have yet to be written to the log, and treats them as written. If the leader fails, only a prefix
+    /// may survive. A task therefore precedes the record that marks its cause as handled: failure hooks come before other tasks,
+    /// schedules follow all tasks, and the reconciled configuration revision comes last.
     pub fn take_changes(&mut self) -> Vec<Change> {
-        // Admission was decided earlier. These changes must be written even to a full log, or tasks could not end.
+        // Admission was decided earlier. These changes must be written even to a full log, or tasks could not finish.
         let change = |key, revision, body| Change { key, revision, body, urgent: true };
         let mut changes = Vec::with_capacity(self.dirty.len() + self.buried.len() + 1);
         if std::mem::take(&mut self.meta_dirty) {
@@ -73,7 +72,7 @@ impl Database {
                 changes.push(change(id.as_u128(), revision, Some(body)));
             }
         }
-        // Final states and keys come before the tombstones of their tasks. Otherwise a surviving beginning could lack both.
+        // Final states and keys precede the tombstones of their tasks. Otherwise a surviving prefix could lack both.
         changes.extend(self.purged.take_changes());
         for key in std::mem::take(&mut self.keys_dirty) {
             if let Some(kept) = self.kept_keys.get(&key) {

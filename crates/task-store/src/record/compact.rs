@@ -105,7 +105,8 @@ enum Tried<'a> {
 }
 
 /// Encodes each attempt as a list without field names, which would be a third of most records. Every release reads both forms.
-/// JSON keeps the names. So does an attempt with leftovers or usage: older releases skip an unknown field, but reject a longer list.
+/// Names are kept in JSON, and for an attempt with leftovers or usage: older releases skip unknown fields but reject longer
+/// lists.
 pub(super) fn attempts<S: Serializer>(attempts: &[Attempt], to: S) -> Result<S::Ok, S::Error> {
     let names = to.is_human_readable();
     to.collect_seq(attempts.iter().map(|attempt| {

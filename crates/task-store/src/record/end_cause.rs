@@ -1,9 +1,9 @@
-//! Causes of an attempt's end that the released formats encode as text. Only this module parses and prints that text.
+//! Causes of attempt outcomes that the released formats encode as text. Only this module parses and prints that text.
 
 use proto::runner::{GIVEN_UP, NODE_STOPPED};
 use proto::task::AttemptEnd;
 
-/// A cause of an attempt's end on which decisions depend.
+/// A cause of an attempt's outcome on which decisions depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndCause {
     /// No runner or worker began the attempt.
@@ -33,7 +33,7 @@ impl EndCause {
         }
     }
 
-    /// Parses the cause of a stored or reported end.
+    /// Parses the cause of a stored or reported outcome.
     pub fn of(end: &AttemptEnd) -> Option<Self> {
         let losses = [Self::NeverStarted, Self::NodeStopped, Self::LostByWorker, Self::ReleasedByWorker];
         match end {
@@ -49,7 +49,7 @@ impl EndCause {
         (reason == GIVEN_UP).then_some(Self::NeverStarted)
     }
 
-    /// Returns the end to store. Only losses have a `detail`.
+    /// Returns the outcome to store. Only losses have a `detail`.
     pub fn to_end(self, detail: Option<&str>) -> AttemptEnd {
         let text = self.as_str().to_owned();
         match (self, detail) {

@@ -34,7 +34,7 @@ pub enum Owner {
     ScheduleResults,
     /// The time from which all IDs are retained. Requires level 4.
     Retention,
-    /// The IDs of submissions that were answered with other tasks. Requires level 4.
+    /// The IDs of submissions that resolved to other tasks. Requires level 4.
     Aliases,
 }
 

@@ -59,14 +59,14 @@ impl Task {
         }
     }
 
-    /// Returns the attempts that ran and ended without snoozing, newest first.
+    /// Returns the attempts that ran and finished without snoozing, newest first.
     fn ended_attempts(&self) -> impl Iterator<Item = &Attempt> {
         let counts = |end| !matches!(EndCause::of(end), Some(EndCause::NeverStarted | EndCause::Snoozed));
         self.attempts.iter().rev().filter(move |attempt| attempt.end.as_ref().is_some_and(counts))
     }
 }
 
-/// Returns the pattern of a message. A pattern is its own pattern, so it can replace the message in a trimmed record.
+/// Returns the pattern of a message. The function is idempotent, so the pattern can replace the message in a trimmed record.
 pub(super) fn pattern(message: &str) -> String {
     // Truncation can leave a last word that looks like an ID.
     mask(&mask(message))

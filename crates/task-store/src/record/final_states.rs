@@ -1,4 +1,4 @@
-//! Compact records of purged tasks: their ids and final states.
+//! Compact records of purged tasks: their IDs and final states.
 
 use proto::TaskId;
 use proto::history::Steps;
@@ -16,7 +16,7 @@ pub(super) const PURGED_NOTE: &str = "details no longer retained";
 /// One page of purged tasks, as it is stored in the log. Releases before 0.3.0 reject this kind of record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FinalStates {
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     /// Time at which the last of the tasks finished, in milliseconds since 1970.
     pub(crate) finished_ms: u64,

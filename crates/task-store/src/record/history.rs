@@ -1,4 +1,4 @@
-//! The history of a task: steps that the rest of its record does not tell.
+//! The history of a task: the state changes that cannot be derived from the rest of its record.
 
 use proto::history::Step;
 use proto::task::{Leftovers, TaskState, Usage};
@@ -19,8 +19,8 @@ impl Task {
         }
     }
 
-    /// Adds a change of state to the task's history. `from` is the state before the change, and `finished_ms` the time at which
-    /// the task had finished, if it had. Steps that can be seen from the task's attempts or from its final state are left out.
+    /// Adds a state change to the task's history. `from` is the previous state, and `finished_ms` the previous finish time, if
+    /// any. Steps that can be derived from the task's attempts or from its final state are omitted.
     pub(crate) fn step(&mut self, from: TaskState, finished_ms: Option<u64>, at_ms: u64) {
         if let (true, Some(at_ms)) = (from.is_final(), finished_ms) {
             self.push_step(Step { at_ms, state: from, until_ms: None });
@@ -49,7 +49,7 @@ impl Task {
         latest.map_or(TaskState::Queued, |(_, state)| state)
     }
 
-    /// Stores when an attempt's process was started. The runner reports this time only together with the attempt's end.
+    /// Stores the start time of an attempt's process, which the runner reports only with the attempt's outcome.
     pub(crate) fn note_start(&mut self, number: u32, started_ms: u64) {
         let attempt = self.attempts.iter_mut().find(|attempt| attempt.number == number);
         if let Some(attempt) = attempt {
@@ -77,7 +77,7 @@ impl Task {
     }
 
     fn push_step(&mut self, step: Step) {
-        // The time is not known: no step is better than a wrong one.
+        // The time is unknown, so the step is omitted rather than recorded incorrectly.
         if step.at_ms == 0 {
             return;
         }

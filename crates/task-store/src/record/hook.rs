@@ -1,27 +1,27 @@
-//! Assignment of hooks to the failures that they follow.
+//! The mapping between failed tasks and their hooks.
 
 use proto::TaskId;
 use proto::hook::KEY_PREFIX;
 
 use super::{Task, hook_task};
 
-/// Returns the failed task because of which this one runs a command. None if this task runs for another reason.
+/// Returns the ID of the failed task whose hook this task is, or `None` if it is not a hook.
 pub fn hook_of(task: &Task) -> Option<TaskId> {
     let key = task.spec.idempotency_key.as_deref()?;
     let (failed, _) = key.strip_prefix(KEY_PREFIX)?.split_once('/')?;
-    // Clients can submit such a key, but not together with the id that follows from it.
+    // Clients can submit such a key, but not together with the ID that is derived from it.
     if hook_task(key) == task.id { failed.parse().ok() } else { None }
 }
 
-/// Returns true if the task has failed and needs a hook or a callback. `for_all` tells whether the configuration has a
-/// command for tasks that name none. That command runs once for a failed run, and not for its steps.
+/// Returns true if the task has failed and needs a hook or a callback. `for_all` is true if the configuration has a default hook
+/// for tasks that specify none. That hook runs once for a failed run, and not for its steps.
 pub(crate) fn needs_hook(task: &Task, for_all: bool) -> bool {
     let own = || task.spec.rules().on_failure.as_deref().map(|command| !command.is_empty());
     let has_command = || own().unwrap_or(for_all && task.step_of().is_none()) && hook_of(task).is_none();
     task.state().is_failure() && (task.spec.rules().on_failure_kind.is_some() || has_command())
 }
 
-/// Returns true if the task names a command to run after its failure.
+/// Returns true if the task specifies its own failure hook.
 pub fn has_own_hook(spec: &proto::task::TaskSpec) -> bool {
     spec.rules().on_failure.as_ref().is_some_and(|command| !command.is_empty())
 }
@@ -34,7 +34,7 @@ impl Task {
     }
 }
 
-/// Returns the idempotency key of the task that runs a command because of this failure.
+/// Returns the idempotency key of the hook for this failure.
 pub fn hook_key(task: &Task) -> String {
     format!("{KEY_PREFIX}{}/{}", task.id, task.finished_ms.unwrap_or(0))
 }
@@ -58,7 +58,7 @@ mod tests {
         let mut pretender = task(8, TaskState::Failed, Some(6));
         pretender.spec.idempotency_key = Some(key);
         assert!(needs_hook(&pretender, true));
-        // Its own replaces the general one, also by nothing.
+        // The task's own hook overrides the default, and an empty one disables it.
         for (own, needs) in [("true", true), ("", false)] {
             failed.spec.rules.get_or_insert_default().on_failure = Some(own.to_owned());
             assert_eq!((needs_hook(&failed, true), needs_hook(&failed, false)), (needs, needs), "{own:?}");

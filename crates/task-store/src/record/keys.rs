@@ -1,4 +1,4 @@
-//! Keys of records other than tasks, and ids of tasks that follow from others.
+//! Log keys of records other than tasks, and deterministic task IDs.
 
 use std::sync::LazyLock;
 
@@ -9,40 +9,40 @@ use sha2::{Digest, Sha256};
 
 use super::META_KEY;
 
-/// Returns the key under which a schedule is stored in the log. It follows from the name. No task may have it as its id.
+/// Returns the log key of a schedule, which is derived from its name. No task may have it as its ID.
 pub fn schedule_key(name: &ScheduleName) -> u128 {
     digest("taskd schedule", &[name.as_str().as_bytes()])
 }
 
-/// Returns the key under which the log stores that a node is drained.
+/// Returns the log key of a node's drain.
 pub fn node_key(node: &NodeId) -> u128 {
     digest("taskd node", &[node.as_str().as_bytes()])
 }
 
-/// Returns the key under which the log stores that an operator keeps all tasks from starting.
+/// Returns the log key of the cluster's pause.
 pub(crate) fn pause_key() -> u128 {
-    // Each submitted id is compared with it.
+    // Cached, because every submitted ID is compared with it.
     static KEY: LazyLock<u128> = LazyLock::new(|| digest("taskd pause", &[]));
     *KEY
 }
 
-/// Returns the key under which the log stores which revision of the cluster's configuration it is in line with.
+/// Returns the log key of the record that stores the reconciled configuration revision.
 pub(crate) fn configured_key() -> u128 {
     static KEY: LazyLock<u128> = LazyLock::new(|| digest("taskd configuration", &[]));
     *KEY
 }
 
-/// Returns the key under which the log stores the quota for a kind of task.
+/// Returns the log key of a kind's quota.
 pub(crate) fn quota_key(kind: &str) -> u128 {
     digest("taskd quota", &[kind.as_bytes()])
 }
 
-/// Returns the key under which the log stores the idempotency key of a forgotten task.
+/// Returns the log key of a purged task's idempotency key.
 pub(crate) fn key_key(key: &str) -> u128 {
     digest("taskd idempotency key", &[key.as_bytes()])
 }
 
-/// Returns the ID of the alias that stands for the idempotency key of a merged submission. Like a unique key, it is scoped to the
+/// Returns the ID of the alias that represents the idempotency key of a merged submission. Like a unique key, it is scoped to the
 /// owner. `None` if the submission has no idempotency key.
 pub(crate) fn key_alias(spec: &TaskSpec) -> Option<TaskId> {
     let (owner, key) = (spec.owner.as_deref().unwrap_or_default(), spec.idempotency_key.as_deref()?);
@@ -56,8 +56,8 @@ pub fn unique_key(spec: &TaskSpec) -> Option<u128> {
     Some(digest("taskd unique key", &[owner, &spec.kind, key].map(str::as_bytes)))
 }
 
-/// Returns the id of the task that a schedule creates for the due time `tick_ms`. Every leader gets the same id, so that no task
-/// is created twice.
+/// Returns the ID of the task that a schedule creates for the tick at `tick_ms`. Every leader derives the same ID, so that no
+/// task is created twice.
 pub fn tick_task(schedule: ScheduleId, tick_ms: u64) -> TaskId {
     TaskId::from_u128(digest("taskd tick", &[&schedule.as_u128().to_be_bytes(), &tick_ms.to_be_bytes()]))
 }
@@ -74,8 +74,7 @@ pub fn boot_task(schedule: ScheduleId, node: &NodeId, boot: Incarnation) -> Task
     TaskId::from_u128(digest("taskd boot", &[&schedule, node.as_str().as_bytes(), &boot]))
 }
 
-/// Returns the id of the task that runs a command after a failure, from its idempotency key. Every leader gets the same id, so
-/// that the command does not run twice.
+/// Derives the ID of a failure hook from its idempotency key. Every leader derives the same ID, so the hook does not run twice.
 pub fn hook_task(key: &str) -> TaskId {
     TaskId::from_u128(digest("taskd hook", &[key.as_bytes()]))
 }
@@ -96,7 +95,7 @@ pub(super) fn digest(domain: &str, parts: &[&[u8]]) -> u128 {
 mod tests {
     use super::*;
 
-    /// What is written today has to be found by tomorrow's release.
+    /// Later releases must derive the same keys to find existing records.
     #[test]
     fn names_and_ticks_keep_their_keys() {
         let name: ScheduleName = "nightly".parse().expect("valid");

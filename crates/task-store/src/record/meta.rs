@@ -6,36 +6,36 @@ use std::time::Duration;
 use proto::{ClusterId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// Time for which a user or ability is remembered after a node last offered it, in milliseconds.
+/// Time for which a user or capability is retained after a node last offered it, in milliseconds.
 const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Time after which it is recorded again that a node still offers a user or ability, in milliseconds.
+/// Interval at which the timestamp of a user or capability that is still offered is rewritten, in milliseconds.
 const REFRESHED_MS: u64 = 24 * 3_600_000;
 
-/// Upper bound on the number of users and abilities that are remembered.
+/// Upper bound on the number of retained users and capabilities.
 const USERS_MAX: usize = 256;
 
-/// Values that concern the whole cluster: how long runners may go on without contact to the leader, and the users and abilities
-/// that nodes offer.
+/// Cluster-wide values: how long runners may run attempts without leader contact (the fence duration), and the users and
+/// capabilities that nodes offer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
-    /// The longest time that any runner may go on without contact to the leader, in milliseconds. It includes the values in
-    /// `extended`, because earlier releases read only this field.
+    /// The longest fence duration of any runner, in milliseconds. It includes the values in `extended`, because earlier releases
+    /// read only this field.
     fence_after_ms_max: u64,
     /// The longest time that applies apart from planned restarts, in milliseconds. None if no restart is planned, because
     /// `fence_after_ms_max` then has this value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     usual_ms: Option<u64>,
-    /// For each node that is about to be restarted, how long it may go on without contact to the leader, in milliseconds.
+    /// The extended fence duration of each node that is about to be restarted, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     extended: BTreeMap<NodeId, u64>,
-    /// Silent runners whose right to run is not renewed, sorted by node and incarnation. Written only from level 3 on, because an
-    /// earlier leader would respond to their heartbeats without removing them.
+    /// Unresponsive runners whose right to run is not renewed, sorted by node and incarnation. Written only from level 3 on,
+    /// because an older leader would respond to their heartbeats without removing them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) revoked: Vec<Revocation>,
-    /// Users and abilities that nodes have recently offered to the commands that they run.
+    /// Users and capabilities that nodes have recently offered to the commands that they run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     users: Remembered,
 }
@@ -58,12 +58,12 @@ pub struct Revocation {
 }
 
 impl Meta {
-    /// Returns the longest time that any runner may go on without contact to the leader, apart from planned restarts.
+    /// Returns the longest fence duration of any runner, excluding planned restarts.
     pub fn usual(&self) -> Duration {
         Duration::from_millis(self.usual_ms.unwrap_or(self.fence_after_ms_max))
     }
 
-    /// Returns the longest time that any runner may go on without contact to the leader, including planned restarts.
+    /// Returns the longest fence duration of any runner, including planned restarts and revocations.
     pub(crate) fn longest(&self) -> Duration {
         let revoked = self.revoked.iter().map(|revocation| revocation.left_ms);
         Duration::from_millis(revoked.fold(self.fence_after_ms_max, u64::max))
@@ -74,24 +74,24 @@ impl Meta {
         &self.revoked
     }
 
-    /// Returns the nodes with a planned restart, and how long each may go on without contact to the leader.
+    /// Returns the nodes with a planned restart, each with its extended fence duration.
     pub fn extended(&self) -> impl Iterator<Item = (&NodeId, Duration)> {
         self.extended.iter().map(|(node, ms)| (node, Duration::from_millis(*ms)))
     }
 
-    /// Returns true if a node has offered this user or ability within the week before `wall_ms`.
+    /// Returns true if a node has offered this user or capability within the week before `wall_ms`.
     pub fn was_offered(&self, name: &str, wall_ms: u64) -> bool {
         self.users.get(name).is_some_and(|at_ms| wall_ms.saturating_sub(*at_ms) < REMEMBERED_MS)
     }
 
-    /// Records the users and abilities that a node offers. Returns true if the record has changed.
+    /// Records the users and capabilities that a node offers. Returns true if the record has changed.
     pub(crate) fn offer(&mut self, offered: &[String], wall_ms: u64) -> bool {
         let changed = remember(&mut self.users, offered, wall_ms);
         self.revision += u64::from(changed);
         changed
     }
 
-    /// Changes the usual time that runners may go on without contact to the leader, and the longer times for planned restarts.
+    /// Changes the usual fence duration and the extensions for planned restarts.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut u64, &mut BTreeMap<NodeId, u64>)) {
         let mut usual = self.usual_ms.unwrap_or(self.fence_after_ms_max);
         change(&mut usual, &mut self.extended);
@@ -102,11 +102,10 @@ impl Meta {
     }
 }
 
-/// Users and abilities that nodes have recently offered, each with the time at which this was recorded, in milliseconds since
-/// 1970.
+/// Users and capabilities that nodes have recently offered, each with the time at which it was recorded, in Unix milliseconds.
 type Remembered = BTreeMap<String, u64>;
 
-/// Remembers the users and abilities that a node offers. Returns true if `known` has changed and has to be written to the log.
+/// Records the users and capabilities that a node offers. Returns true if `known` has changed and must be written to the log.
 fn remember(known: &mut Remembered, users: &[String], wall_ms: u64) -> bool {
     let is_old = |at_ms: &u64| wall_ms.saturating_sub(*at_ms) >= REFRESHED_MS;
     let news: Vec<_> = users.iter().filter(|user| known.get(*user).is_none_or(is_old)).cloned().collect();

@@ -1,4 +1,4 @@
-//! Estimates of the bytes that tasks take in records and answers.
+//! Size estimates for tasks in records and responses.
 
 use proto::FRAME_BYTES_MAX;
 use proto::placing::Placing;
@@ -7,21 +7,21 @@ use proto::task::{AttemptEnd, QueueKeys, TaskSpec};
 use super::Task;
 use super::final_states::PURGED_NOTE;
 
-/// Number of bytes that one answer has left for further tasks.
+/// The space that remains for further tasks in one response.
 #[derive(Debug)]
 pub(crate) struct Page {
     bytes_left: usize,
 }
 
 impl Default for Page {
-    /// Returns the room in an empty answer: half of the largest message, because the sizes of tasks are only estimated.
+    /// Returns the space in an empty response: half of the largest message, because the sizes of tasks are only estimates.
     fn default() -> Self {
         Self { bytes_left: FRAME_BYTES_MAX / 2 }
     }
 }
 
 impl Page {
-    /// Reserves room for the task without its payload. Returns false if the answer has not enough room left.
+    /// Reserves space for the task without its payload. Returns false if it does not fit into the response.
     pub(crate) fn fits(&mut self, task: &Task) -> bool {
         const ATTEMPT: usize = 200;
         let spec = &task.spec;
@@ -50,7 +50,7 @@ impl Page {
         self.reserve(bytes)
     }
 
-    /// Reserves room for a task of which only the final state is known. Returns false if the answer has not enough room left.
+    /// Reserves space for a task of which only the final state is known. Returns false if it does not fit into the response.
     pub(crate) fn fits_purged(&mut self) -> bool {
         self.reserve(VIEW + PURGED_NOTE.len())
     }
@@ -62,10 +62,10 @@ impl Page {
     }
 }
 
-/// Bytes that the view of a task needs besides its texts, for field names, numbers and ids.
+/// Bytes that the view of a task needs besides its strings, for field names, numbers and IDs.
 const VIEW: usize = 400;
 
-/// Bytes that a task's record needs besides its texts, for field names, ids and future attempts.
+/// Bytes that a task's record needs besides its strings, for field names, IDs and future attempts.
 const RECORD_OVERHEAD: u64 = 1_024;
 
 /// Bytes that an [`Origin`](proto::schedule::Origin) needs besides the name of its schedule.

@@ -1,4 +1,4 @@
-//! Properties of a task that follow from its record.
+//! Properties of a task that are derived from its record.
 
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ impl Task {
         }
     }
 
-    /// Returns the task's random delay. It follows from the ID, so every leader computes the same. A task on all nodes passes its
-    /// jitter on to the nodes instead.
+    /// Returns the task's random delay. It is derived from the ID, so every leader computes the same value. A task on all nodes
+    /// passes its jitter on to the nodes instead.
     fn jitter_ms(&self) -> Option<u64> {
         let rules = self.spec.rules();
         let max = rules.jitter_ms.filter(|_| rules.fan_out.is_none())?;
@@ -73,7 +73,7 @@ impl Task {
         self.spec.rules().placing.as_deref().map_or(1, |placing| placing.slots)
     }
 
-    /// Returns the key by which the task asks to be spread: tasks with the same key go to different nodes if possible.
+    /// Returns the task's spread key. Tasks with the same key are placed on different nodes if possible.
     pub fn spread(&self) -> Option<&str> {
         self.spec.rules().placing.as_deref().and_then(|placing| placing.spread.as_deref())
     }
@@ -136,7 +136,7 @@ impl Task {
             && self.run.as_ref().is_none_or(|run| run.started_ms.is_none())
     }
 
-    /// Returns true if the task ended before the conditions of its dependencies were met.
+    /// Returns true if the task finished before the conditions of its dependencies were met.
     pub fn ended_while_blocked(&self) -> bool {
         self.was_cancelled_by_dependency() || self.previous_state() == Some(TaskState::Blocked)
     }
@@ -150,7 +150,7 @@ impl Task {
     pub fn never_started(&self, number: u32) -> bool {
         match self.attempt(number).map(|attempt| &attempt.end) {
             Some(end) => end.as_ref().and_then(EndCause::of) == Some(EndCause::NeverStarted),
-            // A record that was never full drops only attempts that never started, and those whose ends were reported.
+            // A record that was never full drops only attempts that never started, and those whose outcomes were reported.
             None => number > self.attempt_count || self.attempt_count as usize <= ATTEMPTS_KEPT,
         }
     }
@@ -170,12 +170,12 @@ impl Task {
         others.all(|attempt| attempt.end.as_ref().is_some_and(never))
     }
 
-    /// Returns true if the task makes up or repeats a past tick of a schedule.
+    /// Returns true if the task backfills a past tick of a schedule.
     pub fn is_backfill(&self) -> bool {
         self.spec.origin.as_deref().is_some_and(|origin| origin.backfill)
     }
 
-    /// Returns the task's origin if the task counts toward the state of its schedule, which that of a backfill does not.
+    /// Returns the task's origin, unless the task is a backfill, which does not count toward the state of its schedule.
     pub fn regular_origin(&self) -> Option<&Origin> {
         self.spec.origin.as_deref().filter(|origin| !origin.backfill)
     }

@@ -1,5 +1,5 @@
-//! What releases have written into the log, with every field that they had: it is read whole, and written back so that the
-//! release can go on with it after a downgrade.
+//! Compatibility with the records of earlier releases: every field must be read and written back, so that the release can use the
+//! record after a downgrade.
 
 use std::path::Path;
 
@@ -11,12 +11,12 @@ use crate::record::{
     Configured, DrainedNode, FinalStates, Key, KindQuota, Meta, Part, Pause, Schedule, Task,
 };
 
-/// As this release writes what it reads of `record`.
+/// Decodes `record` and encodes it again with this release's types.
 fn again<T: DeserializeOwned + Serialize>(record: &Value) -> Result<Value, serde_json::Error> {
     serde_json::to_value(serde_json::from_value::<T>(record.clone())?)
 }
 
-/// Says which fields of `was` are not in `now`, or have another value.
+/// Collects the fields of `was` that are missing from `now` or have a different value.
 fn lost(was: &Value, now: &Value, path: &str, found: &mut Vec<String>) {
     match (was, now) {
         (Value::Object(was), Value::Object(now)) => {

@@ -93,7 +93,7 @@ impl Task {
         }
     }
 
-    /// Returns the locations of the payload and the result, as far as they are stored separately.
+    /// Returns the locations of the payload and the result, if they are stored separately.
     pub fn bodies(&self) -> impl Iterator<Item = &BodyRef> {
         self.body.iter().chain(self.result_body())
     }

@@ -11,7 +11,7 @@ use super::{Task, compact};
 /// Number of attempts after which a declined decision suspends its workflow. The SDKs' delays add up to about a minute.
 const DECLINED_MAX: u32 = 20;
 
-/// The stored state of a run. Everything else follows from its definition and from the tasks of its steps.
+/// The stored state of a run. All other state is derived from its definition and from the tasks of its steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
     /// The number of times that the run has been retried.
@@ -117,7 +117,7 @@ impl Task {
     }
 
     /// Returns the position of the first outcome of a workflow's task, in the same sequence as [`order`](Self::order). Unlike a
-    /// time, it is unique and never goes back.
+    /// timestamp, it is unique and monotonic.
     pub const fn outcome_order(&self) -> u64 {
         self.outcome_order
     }

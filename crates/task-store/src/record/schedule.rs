@@ -12,9 +12,9 @@ use super::{compact, schedule_key};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     pub(crate) name: ScheduleName,
-    /// Identity from which the ids of the schedule's tasks are derived.
+    /// Identity from which the IDs of the schedule's tasks are derived.
     pub id: ScheduleId,
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     /// The schedule as it was submitted.
     pub spec: ScheduleSpec,
@@ -26,10 +26,10 @@ pub struct Schedule {
     /// True while the schedule creates no tasks.
     #[serde(default)]
     pub paused: bool,
-    /// True if the schedule came with the cluster's configuration.
+    /// True if the cluster's configuration defines the schedule.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub configured: bool,
-    /// The due times that have been handled.
+    /// The ticks that have been handled.
     pub progress: ScheduleProgress,
     /// The current or latest backfill. Requires level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,33 +53,33 @@ pub struct BackfillRecord {
     pub progress: Backfill,
 }
 
-/// How far a schedule has come: which of its due times have been handled, and with what result.
+/// The progress of a schedule: the ticks that have been handled, and their results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleProgress {
-    /// Time up to which all due times of the schedule have been handled, in milliseconds since 1970.
+    /// Time up to which all ticks have been handled, in milliseconds since 1970.
     pub until_ms: u64,
     /// Difference between the schedule's time zone and UTC at `until_ms`, in seconds. None in records of the first release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offset_s: Option<i32>,
-    /// The due time that was handled last, and its result.
+    /// The most recently handled tick, with its result.
     #[serde(default)]
     pub last: Option<Tick>,
     /// Task that the schedule created last.
     #[serde(default)]
     pub last_task: Option<TaskId>,
-    /// Number of due times for which the schedule created no task, because `last_task` had not finished.
+    /// Number of ticks that were skipped because `last_task` had not finished.
     #[serde(default)]
     pub skipped_for_it: u64,
-    /// Number of tasks that were created late, for missed due times, since the last one that was created on time.
+    /// Number of catch-up tasks for missed ticks since the last task that was created on time.
     #[serde(default)]
     pub made_good: u32,
-    /// Number of handled due times, by result.
+    /// Number of handled ticks, by result.
     #[serde(default)]
     pub counts: TickCounts,
 }
 
 impl Schedule {
-    /// Creates an active schedule whose first due time is after `created_ms`.
+    /// Creates an active schedule whose first tick is after `created_ms`.
     pub fn new(name: ScheduleName, id: ScheduleId, spec: ScheduleSpec, created_ms: u64) -> Self {
         let progress = ScheduleProgress { until_ms: created_ms, ..ScheduleProgress::default() };
         Self {
@@ -106,7 +106,7 @@ impl Schedule {
         &self.name
     }
 
-    /// Returns a number that grows with every change of the record.
+    /// Returns the record's revision, which increases with every change.
     pub const fn revision(&self) -> u64 {
         self.revision
     }
@@ -118,7 +118,7 @@ impl Schedule {
 }
 
 impl ScheduleProgress {
-    /// Records what was done for a due time of the schedule.
+    /// Records the result of a tick.
     pub fn decided(&mut self, at_ms: u64, end: TickEnd) {
         self.until_ms = at_ms;
         self.last = Some(Tick { at_ms, end });
@@ -132,8 +132,7 @@ impl ScheduleProgress {
         }
     }
 
-    /// Skips all due times up to `wall_ms` that have not been handled. Those that have been handled stay so, even if the clock has been
-    /// set back.
+    /// Skips all unhandled ticks up to `wall_ms`. Handled ticks are never repeated, even if the clock has been set back.
     pub fn skip_until(&mut self, wall_ms: u64) {
         self.until_ms = self.until_ms.max(wall_ms);
         self.made_good = 0;

@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrainedNode {
     pub(crate) node: NodeId,
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     pub(crate) drain: Drain,
 }
 
-/// An operator's order to start no tasks, as it is stored in the log.
+/// The cluster's pause, during which no task starts, as it is stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pause {
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     pub(crate) said: Said,
 }
@@ -26,10 +26,10 @@ pub(crate) struct Pause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KindQuota {
     pub(crate) kind: String,
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     pub(crate) quota: Quota,
-    /// True if the quota came with the cluster's configuration.
+    /// True if the cluster's configuration defines the quota.
     #[serde(default, skip_serializing_if = "super::compact::is_default")]
     pub(crate) configured: bool,
     /// The details of the pause, if `quota.running` is 0. A release before 0.4.0 ignores them, but enforces that limit.
@@ -45,11 +45,11 @@ pub(crate) struct KindPause {
     pub(crate) running: Option<u32>,
 }
 
-/// The revision of the cluster's configuration that schedules and quotas are in line with, as it is stored in the log. Clusters
-/// whose configuration never had any do not have this record.
+/// The configuration revision with which schedules and quotas were last reconciled, as it is stored in the log. The record does
+/// not exist if no configuration has ever defined any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Configured {
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
     pub(crate) config: ConfigRevision,
 }

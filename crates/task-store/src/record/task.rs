@@ -19,7 +19,7 @@ use super::{Charge, Returned, RunRecord, compact};
 /// Number of attempts that a task's record keeps, so that it fits into a segment of the log.
 pub(super) const ATTEMPTS_KEPT: usize = 8;
 
-/// Maximum length of the message with which an attempt ended, in bytes. Longer messages are cut.
+/// Maximum length of the message in an attempt's outcome, in bytes. Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 512;
 
 /// A task as it is stored in the log.
@@ -29,11 +29,11 @@ const MESSAGE_BYTES_MAX: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub(crate) id: TaskId,
-    /// Number that grows with every change of the record.
+    /// Version counter, which increases with every change of the record.
     pub(crate) revision: u64,
-    /// Number of the task in the order of submission.
+    /// Position of the task in the order of submission.
     pub(crate) order: u64,
-    /// The task as it was submitted. A large payload is stored separately, at the place that `body` names.
+    /// The task as it was submitted. A large payload is stored separately, at the location in `body`.
     #[serde(serialize_with = "compact::Spec::serialize")]
     pub spec: TaskSpec,
     /// Location of the payload, if it is too large for the record.
@@ -64,7 +64,7 @@ pub struct Task {
     /// Number of lost attempts since the task was submitted, or since an operator last retried it.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub lost: u32,
-    /// Numbers of consecutive attempts that ended through no fault of the task and did not use up a retry.
+    /// Numbers of consecutive attempts that were interrupted through no fault of the task and did not consume a retry.
     #[serde(default, skip_serializing_if = "compact::is_default")]
     pub spared: Spared,
     /// True if a worker has reported that the task's attempts need a process of their own. Release 0.3 drops this flag.
@@ -73,10 +73,10 @@ pub struct Task {
     /// The newest attempts, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty", serialize_with = "compact::attempts")]
     pub attempts: Vec<Attempt>,
-    /// Tasks that have yet to end before this one can start.
+    /// Dependencies that must finish before this task can start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits_for: Vec<Dependency>,
-    /// Reason for the end of the task, if its attempts do not show it.
+    /// Reason for the task's final state, if its attempts do not show it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<Box<str>>,
     /// Last state that an attempt has saved, from which the next attempt can continue.
@@ -91,7 +91,7 @@ pub struct Task {
     /// The acknowledgment of the task's failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Box<Said>>,
-    /// Description of processes of the attempt that its node has no permission to end. None if there are no such processes.
+    /// Description of the attempt's processes that its node lacks permission to terminate, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left: Option<Box<str>>,
     /// True if the task has failed and its hook or callback has yet to be created.
@@ -112,13 +112,13 @@ pub struct Task {
     /// Progress that the running attempt has reported. It is kept in memory only.
     #[serde(skip)]
     pub(crate) progress: Option<Box<progress::Progress>>,
-    /// Time until which retention spares the task because a client uses it, in milliseconds since 1970. It is kept in memory only.
+    /// Time until which the task is retained because a client uses it, in milliseconds since 1970. It is kept in memory only.
     #[serde(skip)]
     pub(crate) held_until_ms: u64,
     /// The space that the task occupies in the log. It is kept in memory only.
     #[serde(skip)]
     pub(crate) charge: Charge,
-    /// Changes of the task's state that cannot be seen from the other fields.
+    /// State changes that cannot be derived from the other fields.
     #[serde(default, skip_serializing_if = "Option::is_none", serialize_with = "compact::steps")]
     pub(crate) history: Option<Box<Steps>>,
 }
@@ -162,12 +162,12 @@ impl Task {
         }
     }
 
-    /// Returns the task's id, which is also the key of its record in the log.
+    /// Returns the task's ID, which is also the key of its record in the log.
     pub const fn id(&self) -> TaskId {
         self.id
     }
 
-    /// Returns a number that grows with every change of the record.
+    /// Returns the record's revision, which increases with every change.
     pub const fn revision(&self) -> u64 {
         self.revision
     }
@@ -196,7 +196,7 @@ impl Task {
         self.attempts.iter().rev().find(|attempt| attempt.number == number)
     }
 
-    /// Adds an attempt. If there are too many, the oldest ended attempts are dropped.
+    /// Adds an attempt. If there are too many, the oldest finished attempt is dropped.
     pub fn push_attempt(&mut self, attempt: Attempt) {
         self.attempt_count = attempt.number;
         (self.progress, self.left) = (None, None);
@@ -206,13 +206,13 @@ impl Task {
             self.attempts.remove(oldest);
         }
         if self.attempts.is_empty() {
-            // Most tasks have one, and a list grows to four at first.
+            // Most tasks have one attempt, but `push` would allocate space for four.
             self.attempts.reserve_exact(1);
         }
         self.attempts.push(attempt);
     }
 
-    /// Records how and when an attempt ended, unless its end is already recorded.
+    /// Records an attempt's outcome and finish time, unless it already has an outcome.
     pub fn end_attempt(&mut self, number: u32, end: AttemptEnd, at_ms: u64) {
         if let Some(attempt) =
             self.attempts.iter_mut().find(|attempt| attempt.number == number && attempt.end.is_none())
@@ -225,8 +225,8 @@ impl Task {
         }
     }
 
-    /// Returns the task as users see it. `payload` tells whether to include the payload, the history, the checkpoint and the
-    /// result.
+    /// Returns the task's view for clients. It includes the payload, the history, the checkpoint and the result only if `payload`
+    /// is true.
     pub fn view(&self, payload: bool) -> TaskView {
         let spec = if payload || self.spec.payload.is_empty() {
             self.spec.clone()
@@ -273,7 +273,7 @@ impl Task {
     }
 }
 
-/// Shortens the message with which an attempt ended, so that a runner cannot make a record too large for the log.
+/// Truncates the message in an attempt's outcome, so that a runner cannot make a record too large for the log.
 fn shorten(mut end: AttemptEnd) -> AttemptEnd {
     if let AttemptEnd::Lost { reason: text }
     | AttemptEnd::Failed { message: text }
@@ -287,14 +287,14 @@ fn shorten(mut end: AttemptEnd) -> AttemptEnd {
     end
 }
 
-/// Numbers of consecutive attempts that ended through no fault of the task. They do not use up retries. An attempt that uses up a
-/// retry sets both numbers to zero.
+/// Numbers of consecutive attempts that were interrupted through no fault of the task, and so consume no retries. An attempt that
+/// consumes a retry resets both numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spared {
     /// Attempts that were lost to faults of their nodes.
     #[serde(default)]
     pub faults: u32,
-    /// Attempts that ended because their node was stopped, drained or upgraded.
+    /// Attempts that were terminated because their node was stopped, drained or upgraded.
     #[serde(default)]
     pub stops: u32,
 }

@@ -6,14 +6,13 @@ use super::failure::pattern;
 use super::history::decisive_steps;
 use super::{EndCause, Returned, Task};
 
-/// Length of an error message in a trimmed record, in bytes. It is enough to tell errors apart.
+/// Maximum length of an error message in a trimmed record, in bytes, which suffices to distinguish errors.
 const MESSAGE_BYTES_MAX: usize = 64;
 
 impl Task {
     /// Drops the log records, the traceback, the end of the error message, and earlier attempts and state changes.
     ///
-    /// The newest attempt and the newest started one remain. So does every attempt that has succeeded or may still report a
-    /// success.
+    /// Retains the newest attempt, the newest started one, and every attempt that has succeeded or may still report a success.
     pub(crate) fn trim(&mut self) {
         let started = self.attempts.iter().map(|it| it.number).rfind(|number| !self.never_started(*number));
         let newest = self.attempt_count;

@@ -13,7 +13,7 @@ fn eviction_costs_a_constant_number_of_lookups_per_task() {
         let mut now_ms = 1_800_000_000_000;
         let mut db = Database::default();
         db.begin_holds(now_ms);
-        // Dependents have lower ids, so they are examined before their prerequisites.
+        // Dependents have lower IDs, so they are examined before their prerequisites.
         db.insert(task((tasks + 1) << 64, TaskState::Failed, Some(now_ms)));
         for n in (1..=tasks).rev() {
             let mut dependent = task(n << 64, TaskState::Cancelled, Some(now_ms));

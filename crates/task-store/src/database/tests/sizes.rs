@@ -13,7 +13,7 @@ use super::sized;
 use crate::database::Database;
 use crate::record::{self, Returned, Spared, Task};
 
-/// A task with as much in it as it may have.
+/// Returns a task whose fields have their maximum sizes.
 fn stuffed(n: u64) -> Task {
     let mut spec = TaskSpec::new("k".repeat(64), vec![0; 4_096]);
     spec.name = Some("n".repeat(256));
@@ -124,7 +124,7 @@ fn the_fullest_record_fits_into_a_segment_and_lists_of_them_into_a_frame() {
         assert!(encoded(&page) < FRAME_BYTES_MAX, "{} bytes", encoded(&page));
         assert!(page.total == Some(n) && page.tasks.len() > 100, "{}", page.tasks.len());
 
-        // Who watches them all and asks again gets to know of each.
+        // A client that watches all tasks and repeats its request eventually receives each of them.
         let mut known: BTreeMap<TaskId, u64> = db.iter().map(|task| (task.id, 0)).collect();
         for _ in 0..sized(6, 20) {
             let tasks: Vec<_> = known.iter().map(|(id, revision)| (*id, *revision)).collect();

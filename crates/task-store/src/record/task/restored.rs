@@ -1,4 +1,4 @@
-//! Tasks that return from the archive to the log.
+//! Tasks that are restored from the archive to the log.
 
 use proto::task::{Dependency, TaskState, TaskView};
 
@@ -20,7 +20,7 @@ impl Task {
         }
     }
 
-    /// Returns true if the task may have returned from the archive, and so may follow its dependents in the order of submission.
+    /// Returns true if the task may have been restored from the archive, and so may follow its dependents in submission order.
     pub const fn may_be_restored(&self) -> bool {
         self.reopened
     }

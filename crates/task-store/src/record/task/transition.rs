@@ -32,11 +32,11 @@ impl Task {
         self.state
     }
 
-    /// Changes the state. No other function does.
+    /// Applies a state transition. This is the only function that changes the state.
     ///
     /// # Panics
-    /// In debug builds, panics if the current state does not allow the transition. Release builds apply it, because a panic that
-    /// follows from a stored record would stop every leader in turn.
+    /// In debug builds, panics if the current state does not allow the transition. Release builds apply it, because a panic
+    /// caused by a stored record would stop every leader in turn.
     pub fn transition(&mut self, transition: Transition) {
         use TaskState::{Blocked, Cancelling, Queued, Retrying, Running, Scheduled, Succeeded};
         let from = self.state;
