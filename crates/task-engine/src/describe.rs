@@ -17,8 +17,7 @@ const TEXT_BYTES_MAX: usize = 500;
 /// An explanation, and optionally a command or hint that resolves it.
 pub type Reason = (String, Option<String>);
 
-/// Explains why a finished task ended in its state. The second text is the command that queues the task again, if it did not
-/// succeed.
+/// Explains a task's final state. The second string is the command that retries the task, if it did not succeed.
 pub fn why_finished(task: &Task) -> (String, Option<String>) {
     let end = last_end(task);
     let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
@@ -68,7 +67,7 @@ pub fn why_finished(task: &Task) -> (String, Option<String>) {
     }
 }
 
-/// Returns a clause on the leftover processes of the task's newest attempt; empty if none were killed.
+/// Returns a clause about the leftover processes of the task's newest attempt, or an empty string if none were killed.
 pub fn leftovers_clause(task: &Task) -> String {
     let leftovers = task.attempts.last().and_then(|attempt| attempt.leftovers.as_ref());
     leftovers
@@ -76,7 +75,7 @@ pub fn leftovers_clause(task: &Task) -> String {
         .unwrap_or_default()
 }
 
-/// Describes the result of the newest attempt of the task that has ended.
+/// Describes the outcome of the task's newest finished attempt.
 pub fn last_end(task: &Task) -> String {
     latest_end(task).map_or_else(|| "unknown".to_owned(), ToString::to_string)
 }
@@ -85,7 +84,7 @@ fn latest_end(task: &Task) -> Option<&AttemptEnd> {
     task.attempts.iter().rev().find_map(|attempt| attempt.end.as_ref())
 }
 
-/// Describes who issued a command, when and why, as part of a sentence.
+/// Formats the author, age and reason of a command as part of a sentence.
 pub fn attribution(now: Now, said: &Said) -> String {
     let by = said.by.as_deref().map_or_else(String::new, |by| format!("by {by} "));
     let seconds = Duration::from_millis(now.wall_ms.saturating_sub(said.at_ms)).as_secs();
@@ -98,17 +97,17 @@ pub fn attribution(now: Now, said: &Said) -> String {
     format!("{by}{ago} ago{reason}")
 }
 
-/// Returns who issued a command and why, as the end of a sentence: " by ada (new disk)".
+/// Formats the author and reason of a command as the end of a sentence: " by ada (new disk)".
 pub fn by_clause(said: &Said) -> String {
     let by = said.by.as_deref().map(|by| format!(" by {by}")).unwrap_or_default();
     let reason = said.reason.as_deref().map(|reason| format!(" ({reason})")).unwrap_or_default();
     by + &reason
 }
 
-/// Returns the name by which people know a task: its own, that of its schedule or of its program, or its kind.
+/// Returns a task's display name: its own name, that of its schedule or executable, or its kind.
 pub fn label(task: &Task) -> String {
     let spec = &task.spec;
-    // A schedule names its tasks after itself and their time, which is shown next to the sentence anyway.
+    // The name of a scheduled task includes its tick's time, which is already displayed next to the message.
     if let Some(schedule) = task.regular_origin().map(|origin| origin.schedule.as_str())
         && spec
             .name

@@ -3,17 +3,17 @@
 use coord::log::BodyRef;
 use proto::{AttemptId, NodeId};
 
-/// An action that a decision requires. The owner loop carries it out once the decision has committed.
+/// An action that a decision requires. The owner loop performs it once the decision has committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Allow the attempt to be sent to its runner.
     Start(AttemptId),
-    /// Ask the attempt's runner to terminate it.
+    /// Request that the attempt's runner terminate it.
     Cancel(AttemptId),
-    /// Allow responses to the node's heartbeats again, because a revocation of its right to run has left the log.
+    /// Resume responding to the node's heartbeats, because the revocation of its right to run has been removed from the log.
     Withdrawn(NodeId),
-    /// Delete the payload, because no task refers to it any more.
+    /// Delete the payload, because no task refers to it anymore.
     DeleteBody(BodyRef),
-    /// Tell the nodes to delete the output of these attempts, because their tasks have been purged.
+    /// Instruct the nodes to delete the output of these attempts, because their tasks have been purged.
     DeleteOutputs(Vec<(NodeId, AttemptId)>),
 }

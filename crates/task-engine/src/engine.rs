@@ -81,10 +81,10 @@ pub struct Engine {
     rates: Box<Rates>,
     /// The jobs of the configuration, each with the size of its definition in the log.
     jobs: BTreeMap<JobName, (Job, u64)>,
-    /// The position up to which finished tasks have been passed on to their dependents.
+    /// The position up to which task completions have been delivered to their dependents.
     cursor: EventCursor,
     hook_slots: Box<HookSlots>,
-    /// Size of the log at the last measurement, and the retention limits that follow from it. None before the first measurement.
+    /// The last measured size of the log, and the retention limits derived from it. `None` before the first measurement.
     measured: Option<(LogStatus, Retention)>,
     /// Bytes beyond the log's budget that accounts share.
     reserve_bytes: u64,
@@ -109,8 +109,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Builds the state of a new term of leadership from the database that was read from the log. Each task is a step of
-    /// `progress`.
+    /// Builds the state of a new term from the database that was read from the log. Advances `progress` for each task.
     pub fn recover(
         settings: Settings,
         db: Database,
@@ -177,7 +176,7 @@ impl Engine {
                 TaskState::Blocked => blocked.push(task.id()),
                 TaskState::Retrying => {
                     let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
-                    // The wall clock may have jumped: no pause is longer than the longest that was requested.
+                    // The wall clock may have jumped, so the delay is capped at the longest that was requested.
                     let ended_ms = task.attempts.last().and_then(|attempt| attempt.ended_ms);
                     let chosen =
                         task.not_before_ms.zip(ended_ms).map_or(0, |(at, from)| at.saturating_sub(from));
@@ -241,7 +240,7 @@ impl Engine {
         engine
     }
 
-    /// Checks that all members support the feature `what`, a plural such as "hooks", which came with `level`. Otherwise an
+    /// Checks that all members support the feature `what` (a plural such as "hooks"), which requires `level`. Otherwise an
     /// earlier release could become leader and reject or drop the feature's records.
     ///
     /// # Errors
@@ -273,7 +272,7 @@ impl Engine {
         self.db.take_changes()
     }
 
-    /// Returns the actions that have to follow once the newest changes have committed.
+    /// Returns the actions to perform once the newest changes have committed.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }

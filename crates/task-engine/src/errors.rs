@@ -15,7 +15,7 @@ pub enum Rejection {
     Quota,
     /// The task log's budget is used up, or the keeper's disk is nearly full.
     Log,
-    /// ZooKeeper takes no writes, or too many large payloads are being written.
+    /// ZooKeeper is not accepting writes, or too many large payloads are being written.
     Busy,
 }
 

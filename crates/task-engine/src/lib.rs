@@ -1,4 +1,4 @@
-//! The life of tasks on the leader, without I/O: admission, dependencies, locks, attempts, fences, retries and purging.
+//! The lifecycle of tasks on the leader, without I/O: admission, dependencies, locks, attempts, fences, retries and purging.
 //!
 //! ```text
 //!  requests, reports, time ─▶ Engine ─▶ changes for the log, and effects that follow their commit
@@ -10,40 +10,39 @@
 //! The engine never calls a controller. Controllers read its [events](task_store::TaskEvent), query it through `&Engine`, and
 //! change it through [`Control`]. Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
 //!
-//! **Invariant:** an attempt number is never used twice, not even when no runner began it.
+//! **Invariant:** an attempt number is never reused, even if no runner started the attempt.
 //!
-//! **Invariant:** a fenced attempt is followed by another only when (a) its runner has confirmed that nothing of it runs, (b) every
-//! right to run that its runner may hold has expired and the task's disconnect tolerance has passed since, with an allowance for
-//! drift, (c) a later incarnation of that runner has reported that its predecessor's attempts are terminated, or (d) an operator
-//! has released the node.
+//! **Invariant:** a fenced attempt is followed by another only when (a) its runner has confirmed that it is not running, (b)
+//! every right to run that its runner may hold has expired and the task's disconnect tolerance has passed since, with an
+//! allowance for drift, (c) a later incarnation of that runner has reported that its predecessor's attempts are terminated, or
+//! (d) an operator has released the node.
 //!
-//! **Invariant:** the passing of time frees a fenced attempt only after this node's ledger has recorded the abandonment, which it
-//! does not do while a failsafe promise may be in force (`engine::abandonment`).
+//! **Invariant:** a timeout releases a fenced attempt only after this node's ledger has recorded the abandonment, which it does
+//! not do while a failsafe promise may be in force (`engine::abandonment`).
 //!
 //! **Invariant:** a node that is not a member keeps its attempts while it sends heartbeats, and is given no new ones.
 //!
 //! **Invariant:** no heartbeat renews a right to run while the log may contain its revocation.
 //!
-//! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined, and
-//! its unconfirmed starts are revoked through the heartbeat responses (`engine::revocations`).
+//! **Invariant:** every start to a node that sends heartbeats is resolved. If the leader's calls fail, the node is quarantined,
+//! and its unconfirmed starts are revoked through the heartbeat responses (`engine::revocations`).
 //!
-//! **Invariant:** where a node has told a leader of processes that it may not terminate, the passing of time alone does not free
-//! their attempt.
+//! **Invariant:** if a node has reported processes that it lacks permission to terminate, no timeout releases their attempt.
 //!
 //! **Invariant:** a task whose success was acknowledged to its runner is never run again. It becomes `succeeded` even if it was
 //! already lost, dead or cancelled. No other final state changes without a request.
 //!
-//! **Invariant:** a hook slot holds only a hook. The use of hook slots follows from the open attempts and is not stored.
+//! **Invariant:** a hook slot holds only a hook. The use of hook slots is derived from the open attempts and is not stored.
 //!
-//! **Invariant:** retention changes no outcome. The final state of a purged task is written before its tombstone, and a task
-//! that reuses an expired ID never takes an outcome or output that a node has retained under that ID.
+//! **Invariant:** retention changes no outcome. The final state of a purged task is written before its tombstone, and a task that
+//! reuses an expired ID never takes an outcome or output that a node has retained under that ID.
 //!
-//! **Invariant:** the ID and the range of a batch are committed before the archive receives it, so every leader writes a batch under
-//! the same name (`engine::archive`).
+//! **Invariant:** the ID and the range of a batch are committed before the archive receives it, so every leader writes a batch
+//! under the same name (`engine::archive`).
 //!
-//! **Choice:** a lost attempt counts as an attempt. A task may lose up to `max(retries, 3)` before it is dead, so that
-//! one without retries survives a lost node, and one that takes its nodes down comes to an end. Starts that no runner began do
-//! not count.
+//! **Choice:** a lost attempt counts as an attempt. A task may lose up to `max(retries, 3)` before it is dead, so that a task
+//! without retries survives a lost node, and a task that crashes its nodes eventually finishes. Attempts that no runner started
+//! do not count.
 
 mod dependency_order;
 mod describe;

@@ -42,12 +42,12 @@ pub struct Settings {
     pub failpoints: Failpoints,
 }
 
-/// Hook for failed tasks: a command, and how often that command is retried.
+/// The settings of failure hooks: the default command and the number of retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OnFailure {
-    /// Shell command for failed tasks that name no command of their own. With none, nothing runs for these tasks.
+    /// Shell command for failed tasks that specify no hook of their own. If `None`, no hook runs for these tasks.
     pub command: Option<String>,
-    /// Number of times that a failed command is tried again. This also applies to commands that tasks name themselves.
+    /// Number of retries of a failed hook. This also applies to hooks that tasks specify themselves.
     pub retries: u32,
 }
 

@@ -1,7 +1,8 @@
-//! Abandonment of attempts whose node or worker is silent. This is the only module in which the passing of time frees an attempt.
+//! Abandonment of attempts whose node or worker is unresponsive. Only this module releases an attempt because time has passed.
 //!
-//! An attempt is abandoned after its fence and then its disconnect tolerance have expired ([`attempts::Fence`]), and only if this node's
-//! ledger permits it. `requeue-now` tasks may overlap, so they wait only while there is evidence that their node is running.
+//! An attempt is abandoned after its fence and then its disconnect tolerance have expired ([`attempts::Fence`]), and only if this
+//! node's ledger permits it. `requeue-now` tasks may overlap, so they wait only while there is evidence that their node is
+//! running.
 
 use std::time::Duration;
 
@@ -68,8 +69,8 @@ impl Engine {
             && self.may_abandon(now, &open.node, open.incarnation).is_ok()
     }
 
-    /// Checks whether the ledger currently permits abandoning attempts. A promise can arrive at any time, so only
-    /// [`record_abandonment`](Self::record_abandonment) is a basis for doing so.
+    /// Checks whether the ledger currently permits abandoning attempts. A promise can be made at any time, so only
+    /// [`record_abandonment`](Self::record_abandonment) authorizes an abandonment.
     pub fn may_abandon(&self, now: Now, holder: &NodeId, incarnation: Incarnation) -> Result<(), Blocked> {
         self.settings.ledger.as_ref().map_or(Ok(()), |it| it.lock().may_give_up(holder, incarnation, now.at))
     }

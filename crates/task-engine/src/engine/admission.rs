@@ -27,8 +27,8 @@ impl Engine {
             && self.examine(submission).is_none()
     }
 
-    /// Returns the response to a submission that cannot be accepted or was accepted before. None if a new task has to be
-    /// created, or the submission has to be merged into a waiting one.
+    /// Returns the response to a submission that cannot be accepted or was accepted before. Returns `None` if a new task must be
+    /// created, or the submission must be merged into a waiting one.
     fn examine(&self, submission: &Submission) -> Option<Submitted> {
         if let Some(response) = self.repeated(submission) {
             return Some(response);
@@ -118,7 +118,7 @@ impl Engine {
         level::of_task(spec).map_or(Ok(()), |(level, what)| self.require(level, what))
     }
 
-    /// Checks whether any node runs tasks of this kind. If that is not certain, the kind is accepted.
+    /// Checks whether any node runs tasks of this kind. Accepts the kind if this cannot be determined.
     ///
     /// # Errors
     /// The kind is malformed, or no node runs it.
@@ -249,8 +249,8 @@ impl Engine {
         Submitted::Accepted { id }
     }
 
-    /// Creates a task without further checks. It then waits for its start time, for other tasks or for a slot. `body` is the
-    /// place of the payload if that has been stored separately.
+    /// Creates a task without further checks. The task then waits for its start time, its dependencies or a slot. `body` is the
+    /// location of the payload, if it has been stored separately.
     pub fn create(&mut self, now: Now, id: TaskId, mut spec: TaskSpec, body: Option<BodyRef>) {
         extract_requirements(&mut spec);
         self.limit_tolerance(&mut spec);
@@ -282,10 +282,10 @@ impl Engine {
         self.await_start(now, id);
     }
 
-    /// Checks whether a task may name a command to run after its failure.
+    /// Checks whether a task may specify a failure hook.
     ///
     /// # Errors
-    /// Not all members of the cluster support this, or no node runs commands.
+    /// Not all members of the cluster support hooks, or no node runs commands.
     pub fn check_hook(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         let Some(command) = spec.rules().on_failure.as_deref() else { return Ok(()) };
         self.require(level::HOOKS, level::HOOKS_ARE)?;

@@ -1,12 +1,11 @@
-//! Attempts that outlive their daemon. A restarted daemon adopts what its predecessor left running; a planned restart gets time
-//! for that.
+//! Adoption of running attempts by a restarted daemon, and the fence extension that gives a planned restart time for it.
 //!
-//! By rule (c) of the task fence, a new incarnation of a node ends what earlier ones ran. An attempt that it *adopts* instead is
-//! in its list of running attempts. The attempt then belongs to the new incarnation, together with the right to run that the old
-//! one had. Each attempt therefore has one incarnation at a time, and its fence never gets shorter.
+//! By rule (c) of the task fence, a new incarnation of a node terminates the attempts of earlier ones, unless it *adopts* them by
+//! listing them as running. An adopted attempt belongs to the new incarnation, together with the old one's right to run. Each
+//! attempt therefore has one incarnation at a time, and its fence never gets shorter.
 //!
-//! A planned restart requests a longer right to run first. The log records that before the runner learns of it, for that node
-//! alone, until the time is over.
+//! A planned restart first requests a longer right to run. The log records the extension before the runner receives it. It
+//! applies to that node alone, until it expires.
 
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use super::Engine;
 const EXTENSION_MAX: Duration = Duration::from_secs(600);
 
 impl Engine {
-    /// Records that a restarted daemon continues with attempts of its predecessor. `incarnation` represents the restarted daemon,
-    /// `ended` its predecessors, and `running` lists what it runs now.
+    /// Transfers running attempts to a restarted daemon. `incarnation` is the restarted daemon, `ended` lists its predecessors,
+    /// and `running` its current attempts.
     pub(super) fn adopted(
         &mut self,
         now: Now,
@@ -55,7 +54,7 @@ impl Engine {
         };
         let right = usual + more.min(EXTENSION_MAX);
         self.db.extend(node, right);
-        // The right counts from the sending of the heartbeat, which lies in the past already.
+        // The right counts from the sending of the heartbeat, which precedes `now`.
         self.attempts.fence_mut().extend(node, now.at, right);
         tracing::info!(target: "dispatcher::adoption", %node, ?right, "node is restarting; extended the fence of its running attempts");
         right
@@ -82,7 +81,7 @@ impl Engine {
     }
 
     /// Returns true if a node that has left the cluster may soon adopt its running attempts: it has announced a restart, or it
-    /// has restarted and has not yet listed what it runs.
+    /// has restarted and has not yet reported its attempts.
     pub fn may_return(&self, now: Now, node: &NodeId) -> bool {
         let back = self
             .fleet

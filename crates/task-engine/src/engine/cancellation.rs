@@ -15,8 +15,8 @@ use crate::errors::invalid;
 const NOTE_BYTES_MAX: usize = 600;
 
 impl Engine {
-    /// Cancels a task. If it runs, its attempt is terminated first. If its node has been lost with processes that it had no
-    /// permission to terminate, cancelling the task again declares these processes gone.
+    /// Cancels a task. If it is running, its attempt is terminated first. If its node was lost with processes that it lacked
+    /// permission to terminate, a second cancellation confirms that these processes have exited.
     pub fn cancel(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
         let id = self.db.find(prefix)?.id();
         self.cancel_task(now, id)?;

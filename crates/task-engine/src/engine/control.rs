@@ -93,7 +93,7 @@ impl Control<'_> {
         }
     }
 
-    /// Deletes a superseded decision of a workflow, once its end has been written.
+    /// Deletes a superseded decision of a workflow, once its outcome has been written.
     pub fn discard(&mut self, id: TaskId) {
         self.0.db.discard(id);
     }

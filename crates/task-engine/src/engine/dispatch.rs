@@ -16,12 +16,12 @@ use task_store::{Account, Task, Transition};
 use super::Engine;
 use crate::effect::Effect;
 
-/// Number of steps after which the assignment of waiting tasks pauses, so that other requests do not wait for long.
+/// Number of steps after which an assignment pass yields, so that other requests are not delayed.
 const STEPS_MAX: usize = 4_096;
 
 impl Engine {
-    /// Handles everything that is due, then gives free slots to waiting tasks. Call this only while this node is certainly the
-    /// leader. Returns true if work is left, so that the next call should follow immediately.
+    /// Handles due work, then assigns free slots to waiting tasks. Call this only while this node is certain to be the leader.
+    /// Returns true if work remains, in which case the next call should follow immediately.
     pub fn dispatch(&mut self, now: Now) -> bool {
         let more = self.catch_up(now);
         // Hooks get regular slots only after they have taken all hook slots that they can get.
@@ -29,8 +29,8 @@ impl Engine {
         self.assign_waiting(now) || more
     }
 
-    /// Handles due timers, passes the ends of tasks on to the tasks that wait for them, and searches for nodes that have left the
-    /// cluster. Returns true if some of this is left for the next call.
+    /// Fires due timers, delivers task completions to their dependents, and checks for nodes that have left the cluster. Returns
+    /// true if work remains for the next call.
     pub fn catch_up(&mut self, now: Now) -> bool {
         self.fire_timers(now);
         self.deliver_completions(now);
@@ -38,7 +38,7 @@ impl Engine {
         self.has_pending_completions() || self.waiting.is_due(now.at)
     }
 
-    /// Gives free slots to waiting tasks, in the order of the queue. Returns true if it stopped early to let other work run.
+    /// Assigns free slots to waiting tasks, in the order of the queue. Returns true if it stopped early to let other work run.
     pub fn assign_waiting(&mut self, now: Now) -> bool {
         let due = self.dispatch_due || self.fleet.has_opened();
         if !due || !self.fleet.any_free() || self.db.settings().paused().is_some() {
@@ -61,8 +61,8 @@ impl Engine {
         true
     }
 
-    /// Tells the queue which nodes have gained room or changed their offers since tasks were last assigned. Returns how many
-    /// steps more than usual the assignment may take because of reserved nodes.
+    /// Notifies the queue of the nodes that have gained room or changed their offers since the last pass. Returns the number of
+    /// extra steps that the pass may take because of reserved nodes.
     fn begin_pass(&mut self) -> usize {
         let Self { queue, fleet, .. } = self;
         for node in fleet.take_renewed() {
@@ -70,8 +70,8 @@ impl Engine {
                 queue.reconsider(runner.labels(), |need| runner.suits(need));
             }
         }
-        // Nodes are reserved anew in each pass. Tasks behind the ones that a node was reserved for are only examined if
-        // something has changed for these.
+        // Reservations are recomputed in each pass. The tasks behind the one that a node was reserved for are examined only if
+        // that task's situation has changed.
         let reserved = fleet.take_reserved();
         let steps = 2 * reserved.len();
         for (node, (place, class)) in reserved {
@@ -159,7 +159,7 @@ impl Engine {
             && let Some(id) = self.queue.start(place, now.wall_ms)
         {
             self.assign(now, id, node);
-            // The task may have taken the last place under a key that a task with a reserved node needs.
+            // The task may have exhausted a limit that a task with a reserved node needs.
             self.dispatch_due |= self.fleet.is_gathering();
         }
     }
@@ -186,7 +186,7 @@ impl Engine {
             };
             task.transition(Transition::Start);
             if !task.has_not_run() {
-                // Until the first start the time is kept: it counts for the queue timeout if this start fails.
+                // The time is kept until the first start, because it counts toward the queue timeout if this start fails.
                 task.not_before_ms = None;
             }
             task.push_attempt(attempt.clone());
@@ -209,14 +209,14 @@ impl Engine {
         }
     }
 
-    /// Starts to keep track of an attempt that may run.
+    /// Starts tracking an attempt that may be running.
     pub(super) fn track_attempt(&mut self, now: Now, id: AttemptId, attempt: &Attempt, sent: Sent) {
         let (node, incarnation) = (attempt.node.clone(), attempt.incarnation);
         let task = self.db.get(id.task);
         let slots = task.map_or(1, Task::slots);
         let is_on_worker = task.is_some_and(Task::is_for_worker);
         let tolerance = task.map_or(Duration::ZERO, Task::tolerance);
-        // An earlier leader may have recorded such processes.
+        // An earlier leader may have recorded processes that the node cannot terminate.
         let left = task.filter(|task| task.attempt_count == id.number).and_then(|task| task.left.clone());
         self.fleet.take_slots(&node, incarnation, slots, now.at);
         self.count_attempt(id, &node);
@@ -239,7 +239,7 @@ impl Engine {
         };
         self.attempts.insert(id, open);
         self.hook_opened(now, id);
-        // A new leader starts the time anew, which makes this backstop later, never earlier.
+        // A new leader restarts the timer, which can only delay this backstop.
         self.set_run_deadline(now.at, id);
     }
 }

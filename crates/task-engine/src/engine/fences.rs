@@ -99,8 +99,8 @@ impl Engine {
         self.attempts.fence_mut().withdrawn(node);
     }
 
-    /// Replaces [`maintain_fences`](Self::maintain_fences) while this leader has no lease or cannot commit. Healthy runners are
-    /// silent then too, and their heartbeats should not have to wait for a commit afterwards.
+    /// Replaces [`maintain_fences`](Self::maintain_fences) while this leader has no lease or cannot commit. Healthy runners also
+    /// appear silent during that time, and their heartbeats should not have to wait for a commit afterward.
     pub const fn suspend_fences(&mut self, now: Now) {
         self.attempts.fence_mut().suspend(now.at);
     }
@@ -131,7 +131,7 @@ impl Engine {
         self.record_fences(now, |left| interval.max(age.min(left) / COUNTDOWN_STEPS));
     }
 
-    /// Records the remaining durations if any has changed, for example so that the next leader continues exactly from here.
+    /// Records the remaining durations if any has changed, for example so that the next leader continues from these values.
     pub fn save_fences(&mut self, now: Now) {
         self.record_fences(now, |_| Duration::ZERO);
     }
@@ -141,7 +141,7 @@ impl Engine {
         let fence = self.attempts.fence();
         let (silence, serving) = (fence.silence(node, incarnation, now.at), fence.serving_for(now.at));
         let is_member = self.fleet.get(node).is_some_and(|runner| runner.member == Some(incarnation));
-        // Short terms must suffice for a node that was already dead when they began.
+        // Even a short term must be able to revoke a node that had failed before the term began.
         let limit = match silence {
             None if !is_member => self.heartbeat_interval(),
             _ if self.sessions.get(node).is_some() => self.worker_silence_max(),

@@ -66,8 +66,8 @@ impl Engine {
         })
     }
 
-    /// Has nodes delete the output of attempts whose tasks were purged. A node learns this from the response to its next
-    /// heartbeat. If that response is lost, the output stays until the node's own limits remove it.
+    /// Schedules the deletion of the output of purged tasks' attempts. Each node receives the request in the response to its next
+    /// heartbeat. If that response is lost, the output remains until the node's own limits remove it.
     pub fn delete_outputs(&mut self, outputs: Vec<(NodeId, AttemptId)>) {
         for (node, attempt) in outputs {
             self.fleet.purge_output(&node, attempt);
@@ -80,7 +80,7 @@ impl Engine {
         self.fleet.acknowledged(node, incarnation, now.at);
     }
 
-    /// Compares what a runner reports with what it should run. Returns the attempts that the runner has to terminate.
+    /// Compares a runner's running attempts with its assignments. Returns the attempts that the runner must terminate.
     fn reconcile(
         &mut self,
         now: Now,
@@ -115,7 +115,7 @@ impl Engine {
         end
     }
 
-    /// Queries a restarted node about the attempts that its earlier incarnations ran, because it may know how they ended.
+    /// Queries a restarted node about the attempts of its earlier incarnations, because it may have their outcomes.
     fn query_predecessors(&mut self, now: Now, node: &NodeId, ended: &[Incarnation]) {
         for incarnation in ended {
             for attempt in self.attempts.on(node, *incarnation) {
@@ -124,8 +124,8 @@ impl Engine {
         }
     }
 
-    /// Handles the ends of attempts that a runner reports. Returns these attempts; the runner may discard them once the changes
-    /// have committed.
+    /// Handles the outcomes that a runner reports. Returns their attempts, which the runner may discard once the changes have
+    /// committed.
     pub fn outcomes(&mut self, now: Now, report: OutcomeReport) -> Vec<AttemptId> {
         let attempts = report.outcomes.iter().map(|outcome| outcome.attempt).collect();
         for outcome in report.outcomes {
@@ -173,12 +173,12 @@ impl Engine {
         }
     }
 
-    /// Asks the attempt's runner whether the attempt runs, or how it ended.
+    /// Queries the attempt's runner for its status or outcome.
     pub(super) fn request_status(&mut self, now: Now, attempt: AttemptId) {
         self.query(now, attempt, false);
     }
 
-    /// Asks the attempt's runner to terminate it.
+    /// Requests that the attempt's runner terminate it.
     pub fn request_cancel(&mut self, now: Now, attempt: AttemptId) {
         self.query(now, attempt, true);
     }
@@ -257,8 +257,7 @@ impl Engine {
         self.query_predecessors(now, &node, &inventory.ended_incarnations);
     }
 
-    /// Finishes an attempt that the current daemon of its node does not know, if that proves that nothing of the attempt runs any
-    /// more.
+    /// Finishes an attempt that is unknown to its node's current daemon, if that proves that the attempt is no longer running.
     pub(super) fn resolve_unknown(
         &mut self,
         now: Now,

@@ -1,8 +1,8 @@
 //! Assignment of hook slots, which let a hook start while all regular slots are occupied.
 //!
-//! A waiting hook is also in the regular queue, where it can get a regular slot like any task. That is its only way onto a runner
-//! without hook slots. Hook slots ignore the reservations of nodes and the quotas of running tasks, because hung tasks can exhaust
-//! those too. Drains and the pause apply.
+//! A waiting hook is also in the regular queue, where it can get a regular slot like any task. Only this lets it run on a runner
+//! without hook slots. Hook slots ignore the reservations of nodes and the quotas of running tasks, because hung tasks can
+//! exhaust those too. Drains and the pause apply.
 
 use placement::{Command, Need, Now, occupied};
 use proto::{AttemptId, NodeId, TaskId, hook};
@@ -12,8 +12,8 @@ use super::Engine;
 /// Upper bound on the commands that one pass examines, so that other requests do not wait for long.
 const COMMANDS_MAX: usize = 256;
 
-/// Key of the limit for commands that run after failures, and how many of them may run at the same time. Even ten thousand
-/// simultaneous failures leave room for other tasks.
+/// The key and the maximum of the concurrency limit for failure hooks. With this limit, even 10,000 simultaneous failures leave
+/// room for other tasks.
 pub const HOOK_LIMIT: (&str, u32) = ("taskd/on-failure", 8);
 
 impl Engine {
@@ -67,7 +67,7 @@ impl Engine {
         self.count_hook_slots(now, &node);
     }
 
-    /// Records the end of an attempt, if it belonged to a hook.
+    /// Records that an attempt has finished, if it belonged to a hook.
     pub(super) fn hook_closed(&mut self, now: Now, attempt: AttemptId, node: &NodeId) {
         if self.hook_slots.ended(attempt, node) {
             self.count_hook_slots(now, node);

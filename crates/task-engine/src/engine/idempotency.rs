@@ -1,7 +1,7 @@
 //! Repeated submissions, and idempotency keys that several owners use.
 //!
-//! Owners share a key only for identical tasks. A *scoped* key, which starts with its submitter's name and a colon, is never
-//! answered with another owner's task. Other owners may use such a key until then, because `user:42:welcome` is also an ordinary key.
+//! Owners share a key only for identical tasks. A *scoped* key, which starts with its submitter's name and a colon, never
+//! resolves to another owner's task. Other owners may use the key until then, because `user:42:welcome` is also an ordinary key.
 
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
@@ -41,7 +41,7 @@ impl Engine {
         Some(Submitted::Existing { id, state })
     }
 
-    /// Records that a submission was answered with the existing task `id`, which the client may wait for next.
+    /// Records that a submission resolved to the existing task `id`, which the client may wait for next.
     pub(super) fn note_existing(&mut self, now: Now, submission: &Submission, id: TaskId) {
         self.db.hold(id, FRESH);
         if self.has_level(level::FOURTH) {

@@ -1,7 +1,7 @@
 //! Locks and limits: those that tasks declare, and the implicit ones of schedules and jobs.
 //!
-//! Every attempt of a schedule's task holds an implicit lock, whatever the policy, because the policy can change while the attempt
-//! runs. Only tasks of a schedule that limits overlaps wait for that lock. It follows from the task's origin and is not stored.
+//! Every attempt of a schedule's task holds an implicit lock, regardless of the policy, which can change while the attempt runs.
+//! Only tasks of a schedule that limits overlaps wait for that lock. It is derived from the task's origin and is not stored.
 
 use proto::AttemptId;
 use proto::job::JobName;
@@ -47,7 +47,7 @@ impl Engine {
             || self.db.run_of(task).is_some_and(|run| self.run_limits(run).iter().any(|it| it.max < u32::MAX))
     }
 
-    /// Returns the first lock or limit that is used up; none if all have room.
+    /// Returns the first exhausted lock or limit, or `None` if all have room.
     pub(super) fn exhausted<'a>(&self, limits: &'a [Limit]) -> Option<&'a Limit> {
         let full = |limit: &&Limit| self.waiting.holders(&limit.key).len() >= limit.max as usize;
         limits.iter().find(full)
@@ -65,7 +65,7 @@ impl Engine {
         keys
     }
 
-    /// Releases the locks and limits of an ended attempt, so that tasks that wait for these keys can start.
+    /// Releases the locks and limits of a finished attempt, so that tasks that wait for these keys can start.
     pub(super) fn release_locks(&mut self, attempt: AttemptId, keys: &[String]) {
         for key in keys {
             self.waiting.release(key, attempt);
@@ -130,12 +130,12 @@ pub fn lock_key(schedule: &ScheduleName) -> String {
     format!("\u{1}schedule {schedule}")
 }
 
-/// Returns the key of the lock that the task's attempts hold for its schedule. None if no schedule created the task.
+/// Returns the key of the lock that the task's attempts hold for its schedule, or `None` if no schedule created the task.
 fn schedule_lock_key(task: &Task) -> Option<String> {
     task.spec.origin.as_deref().map(|origin| lock_key(&origin.schedule))
 }
 
-/// Returns true if the task was triggered and has neither started nor been retried. It then starts whatever else runs.
+/// Returns true if the task was triggered and has neither started nor been retried. Such a task ignores the overlap policy.
 fn is_fresh_trigger(task: &Task) -> bool {
     task.regular_origin().is_some_and(|origin| origin.triggered)
         && task.attempt_count == 0

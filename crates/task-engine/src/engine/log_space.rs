@@ -110,7 +110,7 @@ impl Engine {
     /// Returns `None` if the log has no budget, or has not been measured yet.
     pub(super) fn space(&self) -> Option<Space> {
         let (log, _) = self.measured.filter(|(log, _)| log.budget_bytes > 0)?;
-        // A quota of ZooKeeper leaves no space for records that have limits of their own.
+        // A ZooKeeper quota leaves no extra space for records that have limits of their own.
         let under_quota = if log.limit == Some(LogLimit::Quota) { log.live_bytes } else { 0 };
         let used = self.db.required_bytes().max(under_quota) + self.unwritten_result_bytes;
         Some(Space { budget: log.budget_bytes, reserve: self.reserve_bytes, used })

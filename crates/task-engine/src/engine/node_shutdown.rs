@@ -1,9 +1,9 @@
 //! Graceful shutdowns of nodes.
 //!
-//! A start can be on its way while its node stops. It then gets no response, and silence alone proves nothing: the runner may have
-//! the attempt, so that only the fence could free its task. Therefore a runner accepts no start from some point on, and announces
-//! its shutdown with a list of everything that it had and that is still open. Whatever else the leader knows of that incarnation
-//! never started there. The runner exits only after this has committed, so that the next leader need not query a node that is gone.
+//! A start request can be in flight while its node stops. It then gets no response, so the runner may have the attempt, and only
+//! the fence could release its task. A stopping runner therefore rejects all further starts, and announces its shutdown with a
+//! list of its open attempts. Any other attempt that the leader has assigned to that incarnation never started there. The runner
+//! exits only after this has committed, so that the next leader need not query a node that no longer exists.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ impl Engine {
     /// Handles the shutdown announcement of a runner: attempts on `incarnation` that are neither `running` nor `ended` never
     /// started there, and their tasks are queued again. The runner still has the outcomes of the `ended` ones.
     ///
-    /// Returns false if the announcement must not be acknowledged yet, because the runner first has to report how attempts
-    /// of its predecessors ended. It is being queried, and repeats the announcement.
+    /// Returns false if the announcement must not be acknowledged yet, because the runner must first report the outcomes of its
+    /// predecessors' attempts. The leader queries it for these, and the runner repeats the announcement.
     pub(super) fn handle_shutdown(
         &mut self,
         now: Now,

@@ -1,7 +1,7 @@
-//! Commands of operators: drains and the pause.
+//! Operator commands: drains and the pause.
 //!
-//! Settings are stored in the task log, so they outlive the leader. A drained node gets no task. Attempts that still run there
-//! at its deadline are terminated, and their tasks are queued again once the runner reports that they are gone.
+//! Settings are stored in the task log, so they outlive the leader. A drained node receives no tasks. Attempts that still run
+//! there at its deadline are terminated, and their tasks are queued again once the runner reports their termination.
 
 use std::time::Duration;
 
@@ -158,7 +158,7 @@ impl Engine {
         match end {
             _ if open.overdue => false,
             AttemptEnd::Lost { .. } => open.evicted,
-            // An earlier leader may have requested it, with a clock that was fast.
+            // An earlier leader whose clock was ahead may have requested the cancellation.
             AttemptEnd::Cancelled => {
                 let drain = self.db.settings().drain(&open.node);
                 open.evicted || drain.is_some_and(|drain| drain.deadline_ms.is_some())
@@ -167,7 +167,7 @@ impl Engine {
         }
     }
 
-    /// Returns the state of a node, whose runner is given if the leader knows of one.
+    /// Returns the state of a node. `runner` is the leader's record of the node, if there is one.
     pub fn node_state(&self, now: Now, node: &NodeId, runner: Option<&Runner>) -> NodeState {
         let Some(runner) = runner.filter(|runner| runner.member.is_some()) else { return NodeState::Gone };
         if self.db.settings().drain(node).is_some() {

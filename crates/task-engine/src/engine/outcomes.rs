@@ -1,4 +1,4 @@
-//! Outcomes of attempts: what each costs its task, and what follows.
+//! Outcomes of attempts: their effect on the task's retries, and the task's next state.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use task_store::{EndCause, Spared, Task, Transition};
 use super::Engine;
 use crate::effect::Effect;
 
-/// Time for which a node gets no further task after it could not run one. Within that time it reports its fault itself.
+/// Time for which a node receives no further tasks after it failed to run one, long enough for the node to report its fault.
 const HOLD_UNHEALTHY: Duration = Duration::from_secs(1);
 
-/// Maximum length of the reason for an attempt's end that a task's note repeats, in bytes.
+/// Maximum length of an attempt's outcome when a task's note quotes it, in bytes.
 const REASON_BYTES_MAX: usize = 400;
 
-/// Delay of an outcome, in milliseconds, above which the attempt's end is derived from its duration.
+/// Delay of an outcome, in milliseconds, above which the attempt's finish time is derived from its duration.
 const LATE_MS: u64 = 5_000;
 
 impl Engine {
-    /// Corrects the end that was just recorded for an attempt if its outcome has arrived late, as after an outage. The task's own
-    /// times do not change.
+    /// Corrects the finish time that was just recorded for an attempt if its outcome has arrived late, as after an outage. The
+    /// task's own times do not change.
     pub(super) fn backdate_end(&mut self, now: Now, attempt: AttemptId, started_ms: u64, took_ms: u64) {
         let kept = self.db.get(attempt.task).and_then(|task| task.attempt(attempt.number));
         let Some(kept) = kept.filter(|kept| kept.ended_ms == Some(now.wall_ms)) else { return };
@@ -40,16 +40,16 @@ impl Engine {
         }
     }
 
-    /// Finishes an attempt that certainly never ran. Its task is queued again without losing a retry. The attempt's number is not
-    /// used again.
+    /// Finishes an attempt that is known never to have run. Its task is queued again without consuming a retry. The attempt's
+    /// number is not reused.
     pub fn never_started(&mut self, now: Now, attempt: AttemptId, why: &str) {
         self.finish_attempt(now, attempt, EndCause::NeverStarted.to_end(Some(why)), Budget::Free);
     }
 
-    /// Records the end of an attempt, and decides what happens to its task. Call this only if nothing of the attempt runs any
-    /// more, or if the task's policy allows two attempts to overlap.
+    /// Records the outcome of an attempt, and decides what happens to its task. Call this only if the attempt is no longer
+    /// running, or if the task's policy allows two attempts to overlap.
     pub fn finish_attempt(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd, budget: Budget) {
-        // Saves an unsaved checkpoint, unless the end has brought a newer one.
+        // Saves a pending checkpoint, unless the outcome included a newer one.
         self.close_checkpoint(attempt, None);
         let open = self.close(now, attempt);
         if budget == Budget::Free && open.is_some() {
@@ -145,10 +145,10 @@ impl Engine {
     }
 
     /// Records the success of an attempt that had been abandoned as lost. The task becomes `succeeded` and never runs again,
-    /// because the runner is about to learn that its report is stored durably.
+    /// because the leader is about to acknowledge the report as durable.
     ///
-    /// A newer attempt that has been sent may already run, even if that is not confirmed. It may finish, because terminating it
-    /// halfway could destroy the result. The task then succeeds however the newer attempt ends.
+    /// A newer attempt that has been sent may already be running, even if that is not confirmed. It is allowed to finish, because
+    /// terminating it halfway could destroy the result. The task then succeeds regardless of that attempt's outcome.
     fn record_late_success(&mut self, now: Now, attempt: AttemptId, end: AttemptEnd) {
         let Some(task) = self.db.get(attempt.task) else { return };
         let newer = attempt_id(task.id(), task.attempt_count);
@@ -180,7 +180,7 @@ impl Engine {
         self.effects.extend(body.flatten().map(Effect::DeleteBody));
     }
 
-    /// Removes an ended attempt from memory, and frees its slots, locks and limits.
+    /// Removes a finished attempt from memory, and frees its slots, locks and limits.
     fn close(&mut self, now: Now, attempt: AttemptId) -> Option<Open> {
         let open = self.attempts.remove(attempt)?;
         if let Some(at) = open.overdue_at {
@@ -194,7 +194,7 @@ impl Engine {
         Some(open)
     }
 
-    /// Gives no task to a node for a second, because it has just failed to run one.
+    /// Suspends assignments to a node for a second, because it has just failed to run a task.
     pub(super) fn hold_unhealthy(&mut self, now: Now, node: &NodeId) {
         self.fleet.hold(node, now.at + HOLD_UNHEALTHY, now.at);
     }
@@ -219,7 +219,7 @@ fn pin_setup(task: &mut Task, number: u32) {
     }
 }
 
-/// Returns the recorded end of an attempt that was stopped because its node was drained.
+/// Returns the outcome to record for an attempt that was stopped because its node was drained.
 fn drained_end(node: &NodeId) -> AttemptEnd {
     AttemptEnd::Lost { reason: format!("terminated because node {node} was drained") }
 }
@@ -233,7 +233,7 @@ fn node_faults_note(task: &Task) -> String {
     format!("{FAULTS_MAX} consecutive attempts were lost to node faults; last attempt: {last}")
 }
 
-/// Decides whether a task is finished, queued again or paused after its newest attempt has ended, and updates its counters.
+/// Decides whether a task finishes, is requeued or backs off after its newest attempt has finished, and updates its counters.
 fn next(task: &mut Task, end: &AttemptEnd, budget: Budget, overdue: bool, jitter: f64) -> Next {
     let spec = &task.spec;
     match (task.state(), end) {

@@ -56,7 +56,7 @@ impl Engine {
         self.dispatch_due = true;
     }
 
-    /// Applies changed quotas, and counts anew how much of each quota is used.
+    /// Applies changed quotas, and recalculates their usage.
     pub(super) fn quotas_changed(&mut self) {
         self.db.recount_usage();
         let quotas = self.db.settings().quotas().map(|(kind, quota)| (kind.to_owned(), quota)).collect();
@@ -128,7 +128,7 @@ impl Engine {
         }
     }
 
-    /// Stops counting an attempt that has ended, and lets tasks start that waited for the quota of its kind.
+    /// Stops counting a finished attempt, and releases the tasks that waited for the quota of its kind.
     pub(super) fn uncount_attempt(&mut self, attempt: AttemptId, node: &NodeId) {
         if let Some(task) = self.db.get(attempt.task) {
             let limited = self.fleet.ended(&task.spec.kind, task.spread(), node);

@@ -1,8 +1,8 @@
-//! Rule (d) of the task fence: an operator states that nothing runs on a node any more.
+//! Rule (d) of the task fence: an operator declares that no attempt is running on a node.
 //!
-//! The leader cannot verify that a machine is powered off; it can only reject the statement if it has evidence to the contrary. The
-//! result is stored as ordinary lost attempts, which leaders of every release understand. If the node returns, the response to its
-//! first heartbeat terminates whatever it still runs.
+//! The leader cannot verify that a machine is powered off; it can only reject the declaration if it has evidence to the contrary.
+//! The result is stored as ordinary lost attempts, which leaders of every release can read. If the node returns, the response to
+//! its first heartbeat terminates any attempts that it still runs.
 
 use std::time::Duration;
 

@@ -136,7 +136,7 @@ impl Engine {
         self.removed_keys.clone().iter().for_each(|key| self.recheck_lock(key));
     }
 
-    /// Describes what a configuration does to the unfinished runs of jobs and schedules that it lacks, one line each.
+    /// Describes the effect of a configuration on the unfinished runs of the jobs and schedules that it omits, one line each.
     pub fn rename_notes(&self, planned: &Workload) -> Vec<String> {
         let earlier = self.removed_keys.iter().flat_map(|key| self.waiting.holders(key));
         let earlier: Vec<_> = earlier.filter_map(|it| self.db.get(it.task)).map(|run| &run.spec).collect();

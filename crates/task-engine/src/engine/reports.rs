@@ -1,5 +1,5 @@
-//! Reports of running attempts. Progress stays in memory; checkpoints go to the log, so that they survive the leader and the
-//! attempt's node.
+//! Reports of running attempts. Progress stays in memory; checkpoints are written to the log, so that they survive the loss of
+//! the leader or of the attempt's node.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::Engine;
 const LEFT_BYTES_MAX: usize = 500;
 
 impl Engine {
-    /// Handles what a heartbeat reports about running attempts, such as their progress and checkpoints.
+    /// Handles a heartbeat's reports about running attempts, such as their progress and checkpoints.
     pub(super) fn reports(
         &mut self,
         now: Now,
@@ -43,7 +43,7 @@ impl Engine {
             if task.left.is_some() != left.is_some() {
                 self.db.change(attempt.task, |task| task.left = left);
             }
-            // Applies the limits, whatever the runner has sent.
+            // Enforces the limits, which the runner may not have applied.
             let progress = Progress::new(progress.percent, progress.message.as_deref());
             self.db.note_progress(attempt.task, progress);
             if let Some(checkpoint) = checkpoint.filter(|kept| kept.as_bytes().len() <= CHECKPOINT_BYTES_MAX)
@@ -56,8 +56,8 @@ impl Engine {
         }
     }
 
-    /// Stores the newest checkpoint of an ended attempt in its task, so that the next attempt can continue from it. `last` is the
-    /// checkpoint that the runner reported with the end, if there is one.
+    /// Stores the newest checkpoint of a finished attempt in its task, so that the next attempt can continue from it. `last` is
+    /// the checkpoint that the runner reported with the outcome, if any.
     pub(super) fn close_checkpoint(&mut self, attempt: AttemptId, last: Option<Checkpoint>) {
         let unsaved = self.attempts.checkpoints.close(attempt);
         let last = last.filter(|kept| kept.as_bytes().len() <= CHECKPOINT_BYTES_MAX).or(unsaved);

@@ -24,11 +24,10 @@ const DEPENDENTS_MAX: usize = 10_000;
 /// Upper bound on the number of cancelled tasks that one request examines, so that other requests do not wait for long.
 const VISITS_MAX: usize = 100_000;
 
-/// Number of rounds in which waiting tasks learn which other tasks have ended, before a retry begins. If that is not enough, the
-/// client has to try again.
+/// Number of rounds in which pending completions are delivered before a retry begins. If any remain, the client must try again.
 const DELIVERY_ROUNDS: u32 = 4;
 
-/// Upper bound on the number of failed tasks that an explanation follows back to the one that failed first.
+/// Upper bound on the dependency chain that an explanation follows to find the root cause.
 const CAUSES_MAX: usize = 1_000;
 
 /// The behavior of a retry if a dependency has finished with a result that does not allow the task to run.
@@ -174,8 +173,8 @@ impl Engine {
         }
     }
 
-    /// Returns those of the tasks that were just retried on which a cancelled task depends that could now wait again. `order` is
-    /// the lowest [`Task::dependents_from`] among them.
+    /// Returns the tasks in `retried` that have a cancelled dependent that could now be restored. `order` is the lowest
+    /// [`Task::dependents_from`] among them.
     pub fn with_cancelled_dependents(&self, retried: &BTreeSet<TaskId>, order: u64) -> BTreeSet<TaskId> {
         let cancelled = self.db.in_state_from(TaskState::Cancelled, order).take(VISITS_MAX);
         cancelled
@@ -243,7 +242,7 @@ impl Engine {
             // Not even the final state is retained.
             None => match dependency.on {
                 Condition::Always => false,
-                // A success never changes, so it still holds if the task got past waiting for it.
+                // A success is permanent, so the condition still holds unless the task finished while it was blocked.
                 Condition::Success => task.ended_while_blocked(),
                 // A failure may have been retried with success since.
                 Condition::Failure => true,
@@ -319,8 +318,7 @@ impl Engine {
         ids.iter().try_for_each(|id| authorize::dependent(permit, &self.task(*id)?.spec))
     }
 
-    /// Returns the task that failed first and thereby kept `task` from starting, possibly through other tasks. None if there is
-    /// no such task.
+    /// Returns the task whose failure prevented `task` from starting, directly or through other tasks, if there is one.
     pub fn root_cause<'a>(&'a self, task: &'a Task) -> Option<&'a Task> {
         let mut cause = None;
         let mut next = Some(task);

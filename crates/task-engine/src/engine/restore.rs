@@ -13,7 +13,7 @@ use super::Engine;
 use super::requeue::Unmet;
 use crate::effect::Effect;
 
-/// The circumstances of a retry of archived tasks.
+/// The options for a retry of archived tasks.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
     /// Whether tasks run even if the conditions of their dependencies are not met.

@@ -174,7 +174,7 @@ impl Engine {
         }
     }
 
-    /// Handles the end of the output of the attempt that has just finished a task.
+    /// Handles the output tail of the attempt that has just finished a task.
     pub(super) fn store_tail(&mut self, id: TaskId, tail: &str) {
         let tail = &tail[tail.ceil_char_boundary(tail.len().saturating_sub(TAIL_BYTES_MAX))..];
         // A step is cancelled when its run times out, and its output then explains that.
@@ -250,7 +250,7 @@ fn may_read(access: &ResultAccess, task: &Task) -> bool {
     }
 }
 
-/// Returns the handler's error if that ended the task, and otherwise a description of the cause.
+/// Returns the handler's error if that caused the task to fail, and otherwise a description of the cause.
 fn error_of(task: &Task) -> TaskError {
     let last = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
     let is_raised = task.state().is_failure()

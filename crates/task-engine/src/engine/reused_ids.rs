@@ -1,12 +1,12 @@
-//! Tasks that reuse the ID of a purged task whose final state has expired. Their attempts have the IDs of the earlier task's
-//! attempts, of which a node may still retain outcome and output. Such an attempt is recorded as never started, and the task
+//! Tasks that reuse the ID of a purged task whose final state has expired. Their attempts have the same IDs as the earlier task's
+//! attempts, whose outcomes and output a node may still retain. Such an attempt is recorded as never started, and the task
 //! continues with the next number.
 //!
 //! | the node has | detected by |
 //! |---|---|
 //! | an outcome, when the start arrives | the runner, which replies that it is busy; for older releases, a probe before the start |
 //! | a promise never to start the attempt | the reason for its rejection |
-//! | an outcome, when a new leader asks about the attempt | [`Engine::predates_its_task`] |
+//! | an outcome, when a new leader queries the attempt | [`Engine::predates_its_task`] |
 //! | an outcome that it has yet to report | [`Engine::is_unsent`] |
 
 use attempts::Sent;
@@ -16,7 +16,7 @@ use proto::{NodeId, level};
 use super::Engine;
 
 impl Engine {
-    /// Returns true if the node runs a release that accepts the start of an attempt that has ended there, without running it.
+    /// Returns true if the node runs a release that accepts the start of an attempt that has finished there, without running it.
     pub fn reuses_outcomes(&self, node: &NodeId) -> bool {
         let levels = self.settings.levels.borrow();
         levels.members.iter().any(|member| member.node == *node && member.level < level::THIRD)

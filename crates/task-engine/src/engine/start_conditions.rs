@@ -1,7 +1,7 @@
 //! Start times, dependencies and queue timeouts.
 //!
-//! The end of a task releases its dependents in the same commit, or in the next ones if there are many. If the leader is lost
-//! before that, the next one continues: the record of a blocked task names what it still waits for.
+//! A finished task releases its dependents in the same commit, or in the following ones if there are many. If the leader fails
+//! before that, the next one continues, because the record of a blocked task lists its remaining dependencies.
 
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use task_store::{Task, TaskEvent, Transition};
 
 use super::Engine;
 
-/// Upper bound on the number of waiting tasks that are handled in one turn after other tasks have ended, so that requests do not wait
-/// for long.
+/// Upper bound on the completions that are delivered to dependents in one turn, so that requests are not delayed.
 const COMPLETIONS_MAX: usize = 2_048;
 
 impl Engine {
@@ -23,12 +22,12 @@ impl Engine {
         Place::new(task.spec.priority, task.ranks_from_ms(), self.settings.priority_ageing, task.order())
     }
 
-    /// Returns the first of these tasks that does not exist; none if all exist.
+    /// Returns the first dependency that does not exist, or `None` if all exist.
     pub(super) fn unknown_dependency(&self, after: &[Dependency]) -> Option<TaskId> {
         after.iter().map(|dependency| dependency.task).find(|id| self.db.state_of(*id).is_none())
     }
 
-    /// Makes a task wait for whatever its state requires: other tasks, its start time or a free slot.
+    /// Makes a task wait according to its state: for its dependencies, its start time or a free slot.
     pub(super) fn await_start(&mut self, now: Now, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         match task.state() {
@@ -40,11 +39,11 @@ impl Engine {
             }
             TaskState::Scheduled => {
                 let left = task.not_before_ms.unwrap_or(0).saturating_sub(now.wall_ms);
-                // The wall clock may have jumped: no delay is longer than requested, including debouncing and snoozing.
+                // The wall clock may have jumped, so the delay is capped at the requested one, including debouncing and snoozing.
                 let requested = task.not_before_ms.unwrap_or(0).saturating_sub(task.submitted_ms);
                 let left = task.delay_ms().map_or(left, |_| left.min(requested));
                 if left == 0 {
-                    // The time has passed while no node led.
+                    // The start time passed while there was no leader.
                     self.db.change(id, |task| task.transition(Transition::Queue));
                 }
                 self.delay_start(id, now, Duration::from_millis(left));
@@ -101,8 +100,7 @@ impl Engine {
         self.await_start(now, id);
     }
 
-    /// Makes a task that was read from the log wait for other tasks again. If one of these has already ended, this is handled
-    /// soon.
+    /// Registers a recovered task with its dependencies again. Queues a completion for each one that has already finished.
     pub(super) fn recover_blocked(&mut self, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         for dependency in &task.waits_for {
@@ -115,14 +113,14 @@ impl Engine {
         }
     }
 
-    /// Returns true if the end of some task has yet to be passed on to the tasks that wait for it. As long as this is so, no
-    /// finished task may be purged, because the waiting tasks still need its result.
+    /// Returns true if a completion has yet to be delivered to a task's dependents. No finished task may be purged until then,
+    /// because the dependents still need its result.
     pub fn has_pending_completions(&self) -> bool {
         self.waiting.has_completions()
             || self.db.peek_events(self.cursor).iter().any(|it| matches!(it, TaskEvent::Finished(..)))
     }
 
-    /// Passes the ends of tasks on to the tasks that wait for them, which then start or are cancelled.
+    /// Delivers the completions of tasks to their dependents, which then start or are cancelled.
     pub fn deliver_completions(&mut self, now: Now) {
         for _ in 0..COMPLETIONS_MAX {
             let mut steps = Vec::new();
@@ -160,7 +158,7 @@ impl Engine {
         }
     }
 
-    /// Makes a task no longer wait for the tasks on which it depends.
+    /// Unregisters a task from its dependencies.
     pub(super) fn unblock(&mut self, id: TaskId) {
         let Some(task) = self.db.get(id) else { return };
         for dependency in &task.waits_for {
@@ -210,7 +208,7 @@ impl Engine {
         pending.collect()
     }
 
-    /// Returns the task whose callback `task` is.
+    /// Returns the failed task for which `task` is the callback.
     pub fn failed_task_of(&self, task: &Task) -> Option<&Task> {
         let [Dependency { task: failed, on: Condition::Failure }] = task.spec.rules().after[..] else {
             return None;

@@ -78,10 +78,10 @@ impl Engine {
         self.fleet.begin_call(node, starts, now.at)
     }
 
-    /// Handles the result of a call that asked a runner to start attempts.
+    /// Handles the result of a call that requested a runner to start attempts.
     ///
     /// # Errors
-    /// The runner knows a later leader, so this leader has been replaced. The error is the number of the later leader's term.
+    /// The runner has seen a later leader, so this leader has been replaced. The error is the later leader's epoch.
     pub fn started(
         &mut self,
         now: Now,
@@ -167,10 +167,10 @@ impl Engine {
         stale.map_or(Ok(()), Err)
     }
 
-    /// Counts how long a task has waited for a slot, if this is its first attempt.
+    /// Records the time that a task has waited for a slot, if this is its first attempt.
     pub(super) fn count_start(&mut self, now: Now, attempt: AttemptId) {
         let Some(task) = self.db.get(attempt.task) else { return };
-        // A task that has ended meanwhile no longer tells when it stopped waiting for others.
+        // A task that has finished in the meantime no longer records when its dependencies were met.
         let known = !task.state().is_final() || task.spec.rules().after.is_empty();
         if known && task.runs_first(attempt.number) {
             let waited = now.wall_ms.saturating_sub(task.waits_since_ms());

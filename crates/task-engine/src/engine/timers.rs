@@ -1,4 +1,4 @@
-//! Timers and regular checks: delays end, attempts exceed their run timeout, silent runners are abandoned, and old tasks are purged.
+//! Timers and periodic checks: expiry of delays and run timeouts, abandonment of silent runners' attempts, and purging.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const EXPIRE_MAX: usize = 2_048;
 /// Upper bound on the number of timers that are handled in one turn.
 const FIRED_MAX: usize = 4_096;
 
-/// Time for which the leader waits after an attempt's run timeout before it terminates the attempt itself. Usually the runner has
-/// done so by then.
+/// Time for which the leader waits after an attempt's run timeout before it terminates the attempt. The runner has usually done
+/// so by then.
 const OVERDUE_MARGIN: Duration = Duration::from_secs(10);
 
 impl Engine {
@@ -105,7 +105,7 @@ impl Engine {
         self.db.pack_backlog();
     }
 
-    /// Purges finished tasks that need not be kept any longer, and has their payloads and output deleted.
+    /// Purges expired tasks, and schedules the deletion of their payloads and output.
     pub fn purge(&mut self, now: Now) {
         if self.has_pending_completions() {
             return;
@@ -128,7 +128,7 @@ impl Engine {
         }
     }
 
-    /// Handles the timers that are due. If there are more than [`FIRED_MAX`], the rest follows soon.
+    /// Handles at most [`FIRED_MAX`] due timers. The rest are left for the next call.
     pub(super) fn fire_timers(&mut self, now: Now) {
         self.fire_rate_timers(now);
         for _ in 0..FIRED_MAX {

@@ -56,7 +56,7 @@ impl Engine {
         body: Option<BodyRef>,
     ) -> Option<BodyRef> {
         let Some(task) = self.db.get(id) else { return body };
-        // The user and the capabilities that a command requires follow from its payload.
+        // The user and the capabilities that a command requires are derived from its payload.
         extract_requirements(spec);
         let (old, new) = (Need::of(&task.spec), Need::of(spec));
         let has_new_requirements = (&old.user, &old.abilities) != (&new.user, &new.abilities);
@@ -76,7 +76,7 @@ impl Engine {
             if waits_anew {
                 task.transition(if until_ms.is_some() { Transition::Delay } else { Transition::Queue });
                 task.not_before_ms = until_ms.or(task.not_before_ms.min(Some(now.wall_ms)));
-                // The position in the queue follows from the stored delay.
+                // The position in the queue is derived from the stored delay.
                 if let Some(keys) = task.spec.rules.as_mut().and_then(|rules| rules.keys.as_mut()) {
                     keys.debounce_ms = keys.debounce_ms.min(delay_ms);
                 }

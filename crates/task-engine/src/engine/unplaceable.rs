@@ -27,7 +27,7 @@ impl Engine {
     /// Checks whether a command may request capabilities of its node, such as limits on its memory.
     ///
     /// # Errors
-    /// Not all members of the cluster support this, so the task could come to a node that rejects it.
+    /// Not all members of the cluster support this, so the task could be assigned to a node that rejects it.
     pub fn check_capabilities(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         if !asks_for_abilities(spec) {
             return Ok(());
@@ -35,7 +35,7 @@ impl Engine {
         self.require(level::ABILITIES, level::ABILITIES_ARE)
     }
 
-    /// Has a task checked again soon, if no node seems to offer the user or the capabilities that its command requests.
+    /// Schedules another check of a task if no node appears to offer the user or the capabilities that its command requests.
     pub(super) fn check_placement(&mut self, now: Now, id: TaskId) {
         let Some(placing) = self.db.get(id).and_then(|task| task.spec.rules().placing.as_deref()) else {
             return;
@@ -58,7 +58,7 @@ impl Engine {
             let Some(placing) = task.spec.rules().placing.as_deref() else { continue };
             let members = || self.fleet.iter().filter(|(_, runner)| runner.member.is_some());
             if members().next().is_none() || members().any(|(_, runner)| runner.acknowledged.is_none()) {
-                // Some members have yet to report what they offer.
+                // Some members have yet to report their users and capabilities.
                 self.waiting.recheck_placement(id, now.at + JOINING);
                 continue;
             }

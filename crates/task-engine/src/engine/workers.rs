@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!  request ─▶ begin_sync ─▶ dispatch ─▶ begin_response ─▶ commit ─▶ response
-//!             lease, ends,   assigns     starts, cancellations,
-//!             reports        attempts    acknowledgments
+//!             lease, reports, assigns   starts, cancellations,
+//!             outcomes        attempts  acknowledgments
 //! ```
 //!
-//! Attempts, locks, quotas and the fence are those of nodes, with the session in place of a node's incarnation. ADR 22 has the
+//! Attempts, locks, quotas and the fence work as for nodes, with the session in place of a node's incarnation. ADR 22 has the
 //! rationale.
 //!
 //! **Invariant:** a worker is assigned attempts only while one of its requests is open.
@@ -42,10 +42,10 @@ const WAITS_PER_LEASE: u32 = 4;
 /// Number of problems that are retained for each worker, and that the status shows.
 const PROBLEMS_MAX: usize = 8;
 
-/// Number of relay sessions of one caller.
+/// Maximum number of relay sessions of one caller.
 const RELAYS_MAX: usize = 500;
 
-/// Number of outboxes that the relays of one caller report.
+/// Maximum number of outboxes that the relays of one caller report.
 const OUTBOXES_MAX: usize = 50;
 
 /// A worker's request that has passed validation.
@@ -86,7 +86,7 @@ impl Engine {
         }
     }
 
-    /// Returns true if a short delay of the request does not reduce throughput: no task may be waiting for its ends, and the
+    /// Returns true if a short delay of the request does not reduce throughput: no task can be waiting for its outcomes, and the
     /// worker's attempts and the queued tasks of its kinds together need at most half of its slots.
     pub fn can_postpone(&self, request: &SyncRequest) -> bool {
         let SyncRequest { kinds, slots, holding, ends, .. } = request;
@@ -96,7 +96,7 @@ impl Engine {
             && !ends.iter().any(|end| self.may_unblock(end.attempt))
     }
 
-    /// Returns true if the end of an attempt may let a dependent start, or a task that waits for a lock or a quota.
+    /// Returns true if an attempt's outcome may unblock a dependent, or a task that waits for a lock or a quota.
     fn may_unblock(&self, attempt: AttemptId) -> bool {
         let Some(task) = self.db.get(attempt.task) else { return false };
         let has_locks = self.attempts.get(attempt).is_some_and(|open| !open.keys.is_empty());
@@ -134,7 +134,7 @@ impl Engine {
             self.check_relay_room(caller, &relay.outbox)?;
         }
         let is_new = known.is_none();
-        // After a leader change, a session with attempts has to get its lease renewed in any case.
+        // After a leader change, the lease of a session with attempts must be renewed regardless of the limits.
         let used = if is_new { self.attempts.slots_on(&id.name, id.incarnation) } else { 0 };
         if used == 0 && !self.sessions.has_room(&id.name, principal.as_deref(), request.kinds.len()) {
             let message =
@@ -224,7 +224,7 @@ impl Engine {
         self.fleet.set_seat(&id.name, seat, now.at);
     }
 
-    /// Compares the attempts that a worker holds with its assignments. Returns true if the worker has to be told something new.
+    /// Compares the attempts that a worker holds with its assignments. Returns true if there are updates to send to the worker.
     fn reconcile_worker(
         &mut self,
         now: Now,
@@ -281,7 +281,7 @@ impl Engine {
     pub(super) fn expire_sessions(&mut self, now: Now) {
         for (name, silence) in self.sessions.silent(now.at, self.worker_silence_max()) {
             self.fleet.set_seat(&name, Seat::Absent, now.at);
-            // Silence during this leader's own outage means nothing.
+            // Silence during this leader's own outage is no evidence of a failure.
             if self.attempts.fence().serving_for(now.at) > self.worker_silence_max() {
                 self.requeue_silent_worker(now, &name);
             }
@@ -303,7 +303,7 @@ impl Engine {
 
     /// Returns the distinct problems that the connected workers report.
     pub fn worker_problems(&self) -> Vec<Finding> {
-        // Workers take turns, so that one application cannot hide the problems of another.
+        // Problems are taken round-robin, so that one application cannot hide those of another.
         let all = (0..PROBLEMS_MAX).flat_map(|index| {
             let connected = self.sessions.iter().filter(|(_, worker)| !worker.is_leaving);
             connected.filter_map(move |(name, worker)| Some((name, worker, worker.problems.get(index)?)))

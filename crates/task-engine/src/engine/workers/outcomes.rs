@@ -13,7 +13,7 @@ use task_store::{EndCause, Returned, Task};
 use super::{WorkerSync, one_line};
 use crate::engine::Engine;
 
-/// Time for which a worker gets no attempt after it has declined one, so that the two do not spin.
+/// Time for which a worker gets no attempt after it has declined one, which prevents a busy loop.
 const DECLINED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for which a result waits for room in the log. The task then succeeds without it: the log may be full of tasks that need
@@ -21,7 +21,7 @@ const DECLINED_PAUSE: Duration = Duration::from_millis(100);
 const DEFERRAL_MAX: Duration = Duration::from_secs(30);
 
 impl Engine {
-    /// Returns true if the end has a result that must be stored separately before [`begin_sync`](Self::begin_sync).
+    /// Returns true if the outcome has a result that must be stored separately before [`begin_sync`](Self::begin_sync).
     pub fn needs_result_body(&self, id: &WorkerId, end: &WorkerEnd) -> bool {
         let bytes = end.result.as_ref().map_or(0, String::len);
         (self.settings.payload_inline_max + 1..=RESULT_BYTES_MAX).contains(&bytes)
@@ -31,7 +31,7 @@ impl Engine {
             })
     }
 
-    /// Returns the task of an end, unless the end is irrelevant: repeated, or not from the session that was given the attempt.
+    /// Returns the task of a reported outcome, unless the report is a duplicate or not from the session that holds the attempt.
     pub fn task_of_end(&self, id: &WorkerId, end: &WorkerEnd) -> Option<&Task> {
         let task = self.db.get(end.attempt.task)?;
         let attempt = task.attempt(end.attempt.number)?;
@@ -48,7 +48,7 @@ impl Engine {
         (counts && attempt.node == id.name && attempt.incarnation == id.incarnation).then_some(task)
     }
 
-    /// Handles the end of an attempt. Returns false if its result has to wait for room in the log.
+    /// Handles the outcome of an attempt. Returns false if its result has to wait for room in the log.
     pub(crate) fn worker_end(&mut self, now: Now, sync: &mut WorkerSync, mut end: WorkerEnd) -> bool {
         let id = &sync.id.clone();
         let Some(task) = self.task_of_end(id, &end) else { return true };
@@ -82,7 +82,7 @@ impl Engine {
             self.db.note_returned(attempt.task, returned);
         }
         if !is_decided && (end.outcome == WorkerOutcome::Succeeded || self.db.is_input(attempt.task)) {
-            // A dependent that is assigned in the same turn must not survive a crash that this end does not survive.
+            // A dependent that is assigned in the same turn must not survive a crash that this outcome does not survive.
             self.db.write_first(attempt.task);
         }
         if let Some(worker) = self.sessions.get_mut(&id.name) {

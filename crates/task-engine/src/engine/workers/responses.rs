@@ -87,7 +87,7 @@ impl Engine {
         starts
     }
 
-    /// Returns true if the attempt is assigned to this session and is to run to its end.
+    /// Returns true if the attempt is assigned to this session and should run to completion.
     pub(crate) fn is_wanted(&self, id: &WorkerId, attempt: AttemptId) -> bool {
         let open = self.attempts.get(attempt).filter(|open| open.incarnation == id.incarnation);
         open.is_some_and(|open| !(open.overdue || open.ending || open.evicted))
