@@ -1,9 +1,9 @@
-//! Measures how many tasks per second the dispatcher alone can carry: a log in memory that commits after a given time, runners
-//! in this process, over tarpc channels, that end everything at once.
+//! Measures the throughput of the dispatcher alone, with an in-memory log that commits after a fixed delay, and with in-process
+//! runners, connected through tarpc channels, that finish every attempt immediately.
 //!
-//! `throughput [TASKS [RUNNERS [SLOTS [COMMIT_US [WAITING]]]]]`, by default 100,000 3 64 2,000 100,000. Then, one task at a
-//! time, how long it takes from the submission to the start, whose floor is the time of one commit. All of it twice: alone,
-//! and beside WAITING tasks that wait for a node that does not exist, each with a lock of its own.
+//! Usage: `throughput [TASKS [RUNNERS [SLOTS [COMMIT_US [WAITING]]]]]`, by default 100,000 3 64 2,000 100,000. It then measures
+//! the latency of single tasks from submission to acknowledged outcome, which is at least one commit. Everything runs twice:
+//! alone, and alongside WAITING tasks that wait for a nonexistent node, each with its own lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ fn main() {
     println!("beside {waiting} that wait: {:.2} of the rate alone", per_s[1] / per_s[0]);
 }
 
-/// Returns the tasks a second.
+/// Runs one measurement, and returns the throughput in tasks per second.
 async fn measure(tasks: u64, count: u64, slots: u32, commit: Duration, waiting: u64) -> f64 {
     let config = Config {
         node: node(0),
@@ -154,13 +154,13 @@ fn ended(runners: &[Runner]) -> usize {
 }
 
 fn task(submitter: u64, n: u64) -> Submission {
-    // Scattered like random ids.
+    // Scattered like random IDs.
     let bits =
         (u128::from(submitter) << 64 | u128::from(n)).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
     Submission { id: TaskId::from_u128(bits | 1), spec: TaskSpec::new("noop", vec![]) }
 }
 
-/// Waits for a node that does not exist, and has a lock of its own.
+/// Returns a task that waits for a nonexistent node and has its own lock.
 fn waits(n: u64) -> Submission {
     let Submission { id, mut spec } = task(11, n);
     spec.labels.insert("gpu".to_owned(), "none has it".to_owned());
@@ -252,7 +252,7 @@ impl Storage for Shared {
     }
 }
 
-/// Ends whatever it starts at once.
+/// A runner that finishes every attempt immediately.
 #[derive(Clone, Debug)]
 struct Runner {
     node: NodeId,
@@ -266,7 +266,7 @@ struct Runner {
 
 impl Runner {
     fn new(n: u64, slots: u32) -> Self {
-        // What waits in it is bounded by the slots.
+        // The number of slots bounds the length of this channel.
         let (begun, unreported) = mpsc::unbounded_channel();
         Self {
             node: node(n),
@@ -375,7 +375,7 @@ impl RunnerRpc for Runner {
         _: FencingToken,
         attempts: Vec<AttemptId>,
     ) -> Result<Vec<Presence>, Refusal> {
-        // It has been reported or is about to be.
+        // The outcome has been reported or is about to be.
         Ok(attempts.iter().map(|_| Presence::Running).collect())
     }
 

@@ -1,7 +1,7 @@
-//! The feed of changes: a ring of compact news, which are put into words only when somebody reads them.
+//! The change feed: a ring buffer of compact events, which are formatted only when a client reads them.
 //!
-//! News wait in [`Journal::pending`] until the commit of everything that was decided before them. Then they get their numbers, and
-//! those who follow are woken. While much happens, this is done at most every [`PACE`], so that many alike become one.
+//! Events wait in [`Journal::pending`] until all earlier decisions have committed. They are then numbered and published, which
+//! wakes the followers. Under load, this happens at most every [`PACE`], so that similar events can be merged.
 
 mod entry;
 
@@ -15,27 +15,27 @@ use proto::change::CHANGES_MAX;
 
 pub(crate) use self::entry::{Entry, FeedEvent};
 
-/// Shortest time between two moments at which news are shown.
+/// Minimum interval between two publications of events.
 const PACE: Duration = Duration::from_millis(100);
 
-/// The same while many tasks change, so that more of them become one change.
+/// Minimum interval between publications while many tasks change, so that more events are merged.
 const PACE_OF_MANY: Duration = Duration::from_secs(1);
 
-/// Number of the newest changes among which one is looked for that can take up another.
+/// Number of the newest changes that are searched for one into which a new event can be merged.
 const ALIKE_WITHIN: u64 = 16;
 
-/// Number of news that may wait for their commit. If there are more, those that are alike are merged early.
+/// Number of events that may wait for their commit. Beyond it, similar events are merged early.
 const PENDING_MAX: usize = 2 * CHANGES_MAX;
 
 /// Number of calls that may wait for changes at the same time.
 const FOLLOWERS_MAX: usize = 1_000;
 
-/// Place in the feed from which a reader goes on.
+/// A reader's position in the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Number of the first change that the reader gets.
+    /// Sequence number of the first change that the reader receives.
     pub(crate) from: u64,
-    /// True if changes before it may be missing.
+    /// True if earlier changes may be missing.
     pub(crate) reset: bool,
 }
 
@@ -45,25 +45,25 @@ struct Follower<R> {
     reply: R,
 }
 
-/// The newest changes, and the calls that wait for the next one. `R` is what is needed to answer a call.
+/// The newest changes, and the calls that wait for the next one. `R` is the reply handle of a call.
 #[derive(Debug)]
 pub(crate) struct Journal<R> {
     epoch: Epoch,
     ring: VecDeque<Entry>,
-    /// Number of the next change that is shown. The newest entry of the ring has the number before it.
+    /// Sequence number of the next change to be published. The newest entry of the ring has the preceding number.
     next: u64,
-    /// News whose commit is under way, oldest first, each with the number of its turn.
+    /// Unpublished events, oldest first, each with the number of its turn.
     pending: Vec<(u64, Entry)>,
     turn: u64,
     committed: u64,
     shown_at: Option<Instant>,
-    /// Number of the newest change that somebody has read. Those behind it can still grow.
+    /// Sequence number of the newest change that a client has read. Later changes can still absorb similar events.
     read: u64,
     followers: Vec<Follower<R>>,
 }
 
 impl<R> Journal<R> {
-    /// Begins the feed of a term with news that need no commit.
+    /// Creates the feed of a term, with initial events that need no commit.
     pub(crate) fn new(epoch: Epoch, first: impl IntoIterator<Item = Entry>) -> Self {
         let ring: VecDeque<_> = first.into_iter().collect();
         Self {
@@ -79,13 +79,13 @@ impl<R> Journal<R> {
         }
     }
 
-    /// Adds what a turn of the owner loop has brought.
+    /// Adds the events of one turn of the owner loop.
     pub(crate) fn add(&mut self, news: impl IntoIterator<Item = Entry>) {
         let before = self.pending.len();
         let turn = self.turn + 1;
         let mut repeats = 0;
         for entry in news {
-            // A long series of similar moves will be merged anyway, so its rest needs no memory.
+            // A long series of similar state changes will be merged anyway, so its remainder is merged now to save memory.
             match (self.pending[before..].last_mut(), &entry.news) {
                 (Some((_, Entry { news: FeedEvent::Moved(last), .. })), FeedEvent::Moved(moved))
                     if last.merge_key() == moved.merge_key() =>
@@ -107,7 +107,7 @@ impl<R> Journal<R> {
             self.pending = entry::merge(std::mem::take(&mut self.pending));
             let surplus = self.pending.len().saturating_sub(CHANGES_MAX);
             if surplus > 0 {
-                // The gap in the numbers tells readers that something is missing.
+                // The gap in the sequence numbers signals to readers that changes are missing.
                 self.pending.drain(..surplus);
                 self.ring.clear();
                 self.next += 1;
@@ -115,19 +115,19 @@ impl<R> Journal<R> {
         }
     }
 
-    /// Returns the number of the newest turn whose news wait for their commit, for [`committed`](Self::committed). None if nothing
-    /// waits.
+    /// Returns the newest turn whose events wait for their commit, for [`committed`](Self::committed), or `None` if there is
+    /// none.
     pub(crate) fn uncommitted(&self) -> Option<u64> {
         (self.committed < self.turn).then_some(self.turn)
     }
 
-    /// Allows what was added up to this turn to be shown.
+    /// Allows the events up to this turn to be published.
     pub(crate) fn committed(&mut self, turn: u64) {
         self.committed = self.committed.max(turn);
     }
 
-    /// Shows news whose changes have committed, unless others were shown just before. Returns the calls that can be answered now,
-    /// and the place from which they go on.
+    /// Publishes the events whose changes have committed, unless the last publication was too recent. Returns the position of the
+    /// new events, and the calls that were waiting for them.
     pub(crate) fn show(&mut self, now: Instant) -> Option<(Place, Vec<R>)> {
         let pace = if self.pending.len() > entry::ALONE_MAX as usize { PACE_OF_MANY } else { PACE };
         if self.pending.is_empty() || self.shown_at.is_some_and(|at| now.since(at) < pace) {
@@ -154,10 +154,10 @@ impl<R> Journal<R> {
         Some((place, woken.into_iter().map(|follower| follower.reply).collect()))
     }
 
-    /// Returns the place behind the change `after`, or the beginning of the ring.
+    /// Returns the position that follows the change `after`, or the beginning of the ring.
     ///
     /// # Errors
-    /// `after` is no id of a change.
+    /// `after` is not a valid change ID.
     pub(crate) fn place(&self, after: Option<&str>) -> Result<Place, ApiError> {
         let oldest = self.next - self.ring.len() as u64;
         let Some(text) = after else { return Ok(Place { from: oldest, reset: false }) };
@@ -175,29 +175,29 @@ impl<R> Journal<R> {
         Ok(if known { Place { from, reset: false } } else { Place { from: oldest, reset: true } })
     }
 
-    /// Returns true if there are changes from this place on.
+    /// Returns true if there are changes at or after this position.
     pub(crate) const fn has(&self, place: Place) -> bool {
         place.from < self.next
     }
 
-    /// Returns the changes from a place on, each with its number.
+    /// Returns the changes from a position onward, each with its sequence number.
     pub(crate) fn from(&self, place: Place) -> impl Iterator<Item = (u64, &Entry)> {
         let oldest = self.next - self.ring.len() as u64;
         let skipped = usize::try_from(place.from.saturating_sub(oldest)).unwrap_or(usize::MAX);
         (oldest..self.next).zip(&self.ring).skip(skipped)
     }
 
-    /// Records that somebody has read the changes up to this number.
+    /// Records that a client has read the changes up to this sequence number.
     pub(crate) fn was_read(&mut self, number: u64) {
         self.read = self.read.max(number);
     }
 
-    /// Returns the id of the change with this number.
+    /// Returns the ID of the change with this sequence number.
     pub(crate) fn id(&self, number: u64) -> String {
         format!("{}.{number}", self.epoch)
     }
 
-    /// Makes a call wait for the next change. Gives it back if too many wait already.
+    /// Registers a call that waits for the next change. Returns `reply` as the error if too many calls are already waiting.
     pub(crate) fn follow(
         &mut self,
         until: Instant,
@@ -215,7 +215,7 @@ impl<R> Journal<R> {
         Ok(())
     }
 
-    /// Removes and returns the calls that have waited for as long as they wanted, and the place from which they go on.
+    /// Removes and returns the calls whose timeouts have expired, with the position from which they continue.
     pub(crate) fn expire(&mut self, now: Instant) -> (Place, Vec<R>) {
         let (over, left) = std::mem::take(&mut self.followers).into_iter().partition(|it| it.until <= now);
         self.followers = left;
@@ -223,7 +223,7 @@ impl<R> Journal<R> {
         (Place { from: self.next, reset: false }, over.into_iter().map(|follower| follower.reply).collect())
     }
 
-    /// Removes and returns all calls that wait, because this term is over.
+    /// Removes and returns all waiting calls, because this term has ended.
     pub(crate) fn close(&mut self) -> Vec<R> {
         std::mem::take(&mut self.followers).into_iter().map(|follower| follower.reply).collect()
     }
@@ -275,7 +275,7 @@ mod tests {
         let (place, woken) = journal.show(at(0)).expect("committed");
         assert_eq!((place, woken, numbers(&journal, place)), (end, vec!["a"], vec![2]));
 
-        // What follows at once comes together, a moment later.
+        // Events that follow immediately are merged and published later.
         journal.add((0..2_880).map(|id| moved(id, TaskState::Queued)));
         journal.committed(journal.turn);
         assert_eq!(journal.show(at(999)), None);
@@ -285,7 +285,7 @@ mod tests {
             matches!(&shown[..], [Entry { news: FeedEvent::Moved(moved), .. }] if moved.count == 2_880 && moved.last == TaskId::from_u128(2_879)),
             "{shown:?}"
         );
-        // What nobody has read yet takes up more of the same.
+        // An unread change absorbs further similar events.
         for (ms, number, count) in [(2_000, 3, 2_900), (3_000, 4, 20)] {
             journal.add((0..20).map(|id| moved(id, TaskState::Queued)));
             journal.committed(journal.turn);
@@ -323,7 +323,7 @@ mod tests {
         assert_eq!(journal.place(Some("1.0")), Ok(Place { from: 2, reset: true }));
         assert_eq!(journal.place(Some("1.1")), Ok(Place { from: 2, reset: false }));
 
-        // Nothing commits: the oldest are dropped, and every reader is told.
+        // Nothing commits, so the oldest events are dropped and every reader receives a reset.
         for _ in 0..4 {
             journal.add((0..PENDING_MAX).map(unlike));
         }

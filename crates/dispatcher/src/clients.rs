@@ -19,10 +19,10 @@ use crate::storage::{Authority, BodyFailure, Log};
 /// Time limit for connecting to a runner.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Time limit for a runner's answer when it is asked to start attempts or to send output.
+/// Time limit for a runner's response to a request to start attempts or to read output.
 const START_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Time limit for a runner's answers to all questions of one [`Query`].
+/// Time limit for a runner's responses to all requests of one [`Query`].
 const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Number of attempts for which a runner is probed at the same time, well below its limit of concurrent requests.
@@ -39,7 +39,7 @@ pub struct ConnectError(
     pub String,
 );
 
-/// Connects the dispatcher to runners. The implementation has to run and end the background tasks that the connections need.
+/// Connects the dispatcher to runners. The implementation must run and stop the background tasks that the connections need.
 pub trait Runners: Send + Sync + fmt::Debug {
     /// Connects to the runner of `node`, which listens on `address`. The caller limits the time that this may take.
     fn connect(
@@ -96,8 +96,8 @@ impl Clients {
         }
     }
 
-    /// Asks a runner to start a batch of attempts. Large payloads, which are stored outside of the tasks' records, are read
-    /// first. With `probe`, attempts that the runner already knows are not sent, and get the reply [`StartReply::Busy`].
+    /// Sends a batch of starts to a runner. Large payloads, which are stored outside of the tasks' records, are read first. With
+    /// `probe`, attempts that the runner already has are not sent, and get the reply [`StartReply::Busy`].
     pub(crate) async fn start(
         &self,
         token: FencingToken,
@@ -168,7 +168,7 @@ impl Clients {
         }
     }
 
-    /// Returns those of the attempts that a runner runs or retains. A read of no output is the only query that has no side effect.
+    /// Returns the attempts that a runner runs or retains. An empty read of output is the only query without side effects.
     async fn known(
         &self,
         node: &NodeId,
@@ -197,7 +197,7 @@ impl Clients {
         }
     }
 
-    /// Asks a runner to end or report on some attempts, then for the list of everything that it runs.
+    /// Requests that a runner terminate or report on some attempts, and then fetches its inventory.
     pub(crate) async fn ask(&self, token: FencingToken, ask: &Query) -> Result<QueryResponse, QueryFailure> {
         let client = self
             .get(&ask.node, &ask.address)
@@ -280,10 +280,10 @@ fn padding(token: FencingToken) -> StartBatch {
     StartBatch { token, incarnation: Incarnation::from_u128(0), grant: Grant::default(), starts: vec![start] }
 }
 
-/// Reason why a runner did not answer a question.
+/// The reason why a query of a runner failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum QueryFailure {
-    /// The runner knows a later leader, so this leader has been replaced.
+    /// The runner has seen a later leader, so this leader has been replaced.
     Stale(proto::Epoch),
     Other(String),
 }

@@ -34,11 +34,11 @@ pub struct Options {
 pub struct Config {
     /// The node on which the dispatcher runs.
     pub node: NodeId,
-    /// Time for which a runner may go on running tasks without contact to the leader. It counts from the sending of the last
-    /// heartbeat that was answered.
+    /// Time for which a runner may continue to run tasks without contact with the leader. It counts from the sending of the last
+    /// acknowledged heartbeat.
     pub fence_after: Duration,
-    /// Upper bound on how far the clocks of two machines drift apart within `fence_after`. The leader waits for so much longer
-    /// before it treats the attempts of a silent runner as over.
+    /// Upper bound on how far the clocks of two machines drift apart within `fence_after`. The leader waits this much longer
+    /// before it treats the attempts of a silent runner as terminated.
     pub drift: Duration,
     /// The longest disconnect tolerance that a new task may have. Zero forbids tolerances.
     pub disconnect_tolerance_max: Duration,
@@ -56,12 +56,12 @@ pub struct Config {
     /// Size in bytes up to which a payload is stored inside its task's record. Larger payloads are stored separately. If the
     /// log's segments are small, a smaller value is used.
     pub payload_inline_max: usize,
-    /// Waiting time that counts as much as one point of priority, so that tasks of low priority start in the end. With zero,
-    /// waiting does not make up for a low priority.
+    /// Waiting time that is worth one point of priority, so that tasks of low priority eventually start. Zero disables this
+    /// aging.
     pub priority_ageing: Duration,
     /// Command that runs after a task has failed.
     pub on_failure: OnFailure,
-    /// Feature level that all members of the cluster support. Requests that need a higher level are refused.
+    /// Feature level that all members of the cluster support. Requests that need a higher level are rejected.
     pub levels: watch::Receiver<Arc<Levels>>,
     /// Nodes that have left the cluster and that no operator has removed.
     pub absent: watch::Receiver<Arc<Vec<AbsentNode>>>,
@@ -71,16 +71,16 @@ pub struct Config {
     pub failpoints: Failpoints,
     /// Clock that deadlines and recorded times are taken from.
     pub clock: SharedClock,
-    /// Seed of the random numbers that spread out the pauses before retries.
+    /// Seed of the random jitter in retry delays.
     pub rng_seed: u64,
     /// Detector that reports when the dispatcher blocks its thread for too long.
     pub stalls: StallDetector,
-    /// Counters of the leader; with the default nobody reads them.
+    /// Counters of the leader. The default value is not exported.
     pub metrics: Metrics,
 }
 
 impl Config {
-    /// Tells the stall detector which phase the dispatcher is in.
+    /// Reports the dispatcher's phase to the stall detector.
     pub(crate) fn report_phase(&self, phase: &'static str) {
         self.stalls.phase(phase, self.clock.now());
     }
@@ -93,7 +93,7 @@ impl Options {
     pub(crate) fn config(&self) -> Config {
         let share = self.log.segment_bytes_max / APPEND_SHARE.1 * APPEND_SHARE.0;
         let append_bytes_max = self.config.append_bytes_max.min(share);
-        // The record, with everything else that a task may have, must fit into an append.
+        // The whole record, including all other fields of a task, must fit into one append.
         let payload_inline_max = self.config.payload_inline_max.min(append_bytes_max / 4);
         Config { append_bytes_max, payload_inline_max, ..self.config.clone() }
     }

@@ -53,7 +53,7 @@ pub(crate) struct Core {
     nodeless: Box<NodelessScan>,
     /// The position up to which the change feed has read events.
     feed_cursor: EventCursor,
-    /// The changes of nodes that the feed has not taken yet.
+    /// The node events that the feed has not collected yet.
     node_events: Vec<FeedEvent>,
     nodes_seen: NodesSeen,
 }

@@ -1,5 +1,5 @@
-//! The owner loop, which alone touches the core. It never awaits a call or a commit inline: results come back as events. Replies,
-//! starts and questions wait for the commit of everything that was decided before them.
+//! The owner loop, which has exclusive access to the core. It never awaits a call or a commit inline: results return as events.
+//! Replies, starts and queries wait until all earlier decisions have committed.
 
 mod admission;
 mod batching;
@@ -55,7 +55,7 @@ pub(crate) use self::admission::{Class, Event};
 /// Capacity of the channel for requests. If it is full, callers wait until there is room.
 pub(crate) const EVENTS_MAX: usize = 4_096;
 
-/// Number of requests that are taken from a channel at once.
+/// Maximum number of requests that one turn takes from a channel.
 const TURN_MAX: usize = 512;
 
 /// Upper bound on the number of unfinished commits. When it is reached, no further requests are taken.
@@ -74,7 +74,7 @@ const MEASURE_INTERVAL_MS: u64 = 1_000;
 /// Time limit for unfinished commits when the dispatcher stops.
 const FLUSH: Duration = Duration::from_millis(500);
 
-/// Result of work that ran beside the loop, such as a call to a runner or the writing of a payload.
+/// The result of background work, such as a call to a runner or a payload write.
 enum Done {
     Bodies(
         Submissions,
@@ -96,7 +96,7 @@ enum Watching {
     Results(ResultAccess, WaitReply),
 }
 
-/// Everything that the owner loop needs from outside: channels, the log, connections and signals.
+/// The external dependencies of the owner loop: channels, the log, connections and signals.
 pub(crate) struct Parts {
     pub(crate) node: NodeId,
     pub(crate) token: FencingToken,
@@ -108,21 +108,21 @@ pub(crate) struct Parts {
     pub(crate) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     pub(crate) events: mpsc::Receiver<Event>,
     /// Heartbeats and outcomes from runners. They have a separate channel, because a heartbeat that waited behind many
-    /// submissions would be answered too late, and the runner would have to end its tasks.
+    /// submissions would be acknowledged too late, and the runner would have to terminate its attempts.
     pub(crate) reports: mpsc::Receiver<Event>,
     pub(crate) failed: watch::Sender<Option<String>>,
     /// See [`Handle::progress_at`](crate::Handle::progress_at).
     pub(crate) progressed: watch::Sender<clock::Instant>,
     /// Cancelled when the dispatcher has to stop accepting and assigning tasks.
     pub(crate) drain: CancellationToken,
-    /// Cancelled when the loop has to end.
+    /// Cancelled when the loop has to exit.
     pub(crate) stop: CancellationToken,
     pub(crate) stalls: StallDetector,
     pub(crate) metrics: Metrics,
     pub(crate) failpoints: Failpoints,
 }
 
-/// State of the owner loop, the one place where the dispatcher's state is changed.
+/// The state of the owner loop, which makes all changes to the dispatcher's state.
 pub(crate) struct Driver {
     pub(crate) core: Core,
     pub(crate) parts: Parts,
@@ -131,11 +131,11 @@ pub(crate) struct Driver {
     unwritten: VecDeque<Vec<Change>>,
     /// Replies and other consequences that have to wait until all changes before them have committed.
     held: Vec<Release>,
-    /// Workspaces that are obsolete according to the committed log, and whose nodes have not been told.
+    /// Workspaces that are obsolete according to the committed log, and whose nodes have not been notified.
     obsolete: std::collections::BTreeSet<proto::job::WorkspaceId>,
     groups: VecDeque<Group>,
     io: JoinSet<Done>,
-    /// Number of bytes that new tasks may still occupy in the log. None if the log has to be asked for the present number.
+    /// Number of bytes that new tasks may still occupy in the log. `None` if the current number must be read from the log.
     room: Option<u64>,
     /// Payloads of the tasks that were read from the log. When the loop starts, it deletes all other stored payloads.
     referenced: Vec<BodyRef>,
@@ -147,8 +147,8 @@ pub(crate) struct Driver {
     bulks: Bulks,
     pub(crate) journal: Journal<Reply<Result<Changes, ApiError>>>,
     failures: FailureLog,
-    /// The reason why ZooKeeper takes no writes at the moment, if that is so. Meanwhile changes are refused, and reads are
-    /// answered at once.
+    /// The limit because of which ZooKeeper currently rejects writes, if any. Meanwhile, changes are rejected and reads return
+    /// immediately.
     refusing: Option<LogLimit>,
     /// Wall-clock time of the newest changes that were handed to the log, in milliseconds since 1970. `committed_ms` is the same
     /// for the newest committed changes.
@@ -160,7 +160,7 @@ pub(crate) struct Driver {
     measured_ms: u64,
     purging: Purging,
     progress: Progress,
-    /// True if work was left over, so that the loop goes on without waiting for an event.
+    /// True if work remains, so that the loop continues without waiting for an event.
     behind: bool,
     /// The time at which a rate limit allows another start. Waiting for the next tick would lower a rate per second by a tenth.
     rate_timer: Option<tokio::time::Instant>,
@@ -172,7 +172,7 @@ impl Driver {
         core.engine.set_limiting_disk(parts.log.limiting_disk());
         core.engine.measure(parts.log.status(), parts.log.reserve());
         let log_failure = parts.log.failure();
-        // Taken from the log as it is: changes of this term may never commit, and the next term then needs these payloads.
+        // Taken from the log as it was read: changes of this term may never commit, and the next term then needs these payloads.
         let referenced = core.db().iter().flat_map(|task| task.bodies().cloned()).collect();
         let journal = Journal::new(parts.token.epoch, core.initial_feed());
         Self {
@@ -207,11 +207,11 @@ impl Driver {
         }
     }
 
-    /// Asks all members of the cluster what they run, and waits for the answers for at most `patience`. The loop handles answers
-    /// that come later.
+    /// Queries all members of the cluster for their running attempts, and waits at most `patience` for the responses. The loop
+    /// handles later responses.
     ///
     /// # Cancel safety
-    /// A cancelled call loses the answers.
+    /// A cancelled call loses the responses.
     pub(crate) async fn survey(&mut self, patience: Duration) {
         let until = tokio::time::Instant::now() + patience;
         let now = self.now();
@@ -276,7 +276,7 @@ impl Driver {
                 Some(()) = OptionFuture::from(self.postponed.deadline().map(sleep_until)) => {}
             }
             if gone {
-                // All handles are dropped; the owner of the loop still stops it.
+                // All handles have been dropped, but the loop exits only when its owner stops it.
                 stop.cancelled().await;
                 break;
             }
@@ -300,8 +300,7 @@ impl Driver {
         now
     }
 
-    /// Handles everything that is ready at once: commits, results of calls, reports and requests. This way a busy channel cannot
-    /// keep the others waiting.
+    /// Handles all commits, call results, reports and requests that are ready, so that a busy channel cannot starve the others.
     fn catch_up(&mut self, reported: &mut Vec<Event>, taken: &mut Vec<Event>) {
         self.refusing = self.parts.log.status().limit.filter(|limit| limit.refuses());
         while !self.groups.is_empty()
@@ -330,8 +329,8 @@ impl Driver {
         self.resume_syncs(now);
     }
 
-    /// Returns true if the loop may take further requests, because the log keeps up with the changes. While ZooKeeper takes no
-    /// writes, this is true as well, because requests for changes are then refused at once.
+    /// Returns true if the loop may take further requests, because the log keeps up with the changes. Also true while ZooKeeper
+    /// rejects writes, because requests for changes are then rejected immediately.
     fn accepting(&self) -> bool {
         if self.progress.ignores_requests() {
             return false;
@@ -381,7 +380,7 @@ impl Driver {
         let now = self.now();
         self.measure_progress(now.at);
         self.failures.count_rest(now.at);
-        // Without the lease no heartbeat is answered, and no attempt may be given up: a newer leader may know better.
+        // Without the lease, no heartbeat is acknowledged and no attempt may be abandoned: a newer leader may exist.
         if self.parts.lease.holds() {
             // Until a purge has committed, the log may still count its bytes, and more tasks would be purged for them.
             let due_ms = self.purged_ms.min(self.measured_ms + MEASURE_INTERVAL_MS);
@@ -473,7 +472,7 @@ impl Driver {
         }
     }
 
-    /// Asks runners to start the attempts whose assignment has committed.
+    /// Sends start requests for the attempts whose assignment has committed.
     fn send(&mut self, now: Now) {
         for batch in self.core.next_batches(now) {
             let (clients, log) = (Arc::clone(&self.parts.clients), Arc::clone(&self.parts.log));
@@ -488,7 +487,7 @@ impl Driver {
         }
     }
 
-    /// Sends runners the questions that can be asked now.
+    /// Sends the queries that are due to the runners.
     fn ask(&mut self, now: Now) {
         for ask in self.core.engine.next_queries(now) {
             let (clients, token) = (Arc::clone(&self.parts.clients), self.parts.token);
@@ -499,8 +498,8 @@ impl Driver {
         }
     }
 
-    /// Ends the loop. Waiting requests are refused, the last changes are written, and requests whose changes commit in time are
-    /// answered.
+    /// Shuts the loop down: rejects waiting requests, writes the last changes, and responds to the requests whose changes commit
+    /// in time.
     async fn finish(mut self) {
         self.dismiss_followers();
         self.dismiss_workers();

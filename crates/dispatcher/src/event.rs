@@ -1,4 +1,4 @@
-//! Replies of the owner loop, and the errors of requests that were not taken.
+//! Replies of the owner loop, and the errors for rejected requests.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(crate) fn not_leading(node: &NodeId) -> ApiError {
     ApiError::new(ApiErrorKind::NoLeader, format!("node {node} is not currently dispatching tasks"))
 }
 
-/// Returns the error for a requested change while ZooKeeper takes no writes.
+/// Returns the error for a requested change while ZooKeeper is rejecting writes.
 pub(crate) fn refused(limit: LogLimit) -> ApiError {
     ApiError::new(
         ApiErrorKind::Full,

@@ -48,12 +48,12 @@ pub(crate) struct FencedLog {
     clock: SharedClock,
     term: Term,
     session: Option<Session>,
-    /// Copy of the log that this node has already read while another node was leader. It is used up when the log is opened.
+    /// Copy of the log that this node has read while another node was leader. It is consumed when the log is opened.
     standby: Option<Standby>,
     log: Option<TaskLog>,
     /// Counts the segments that are read while the log is opened.
     progress: Progress,
-    /// Background task that passes on a failure of the log for as long as the log is open.
+    /// Background task that forwards a failure of the log while the log is open.
     relay: JoinSet<()>,
 }
 
@@ -75,7 +75,7 @@ impl FencedLog {
 
     /// Connects to ZooKeeper, or takes over the connection of the standby together with the data that it has read.
     ///
-    /// The connection is stored in `self` at once, so that `close` finds it even if the opening is cancelled.
+    /// The connection is stored in `self` immediately, so that `close` finds it even if the opening is cancelled.
     async fn connected(&mut self) -> (Link, Option<(LogFollower, Database)>) {
         if let Some(Standby { session, ahead, database }) = self.standby.take() {
             let link = session.link().clone();
@@ -161,7 +161,7 @@ impl Storage for FencedLog {
             let unused = self.standby.take().and_then(|standby| standby.session.take());
             tracing::debug!("task log closed");
             if let Some(session) = self.session.take().or(unused) {
-                // The session owns no ephemeral node and no fence depends on it, so it may be closed in any case.
+                // The session owns no ephemeral node and no fence depends on it, so closing it is always safe.
                 let left = until.saturating_duration_since(tokio::time::Instant::now());
                 if let Err(error) = session.close(left).await {
                     problems.push(error.to_string());

@@ -1,4 +1,4 @@
-//! The dispatcher's API: a cheap clone whose calls go to the owner loop, each with a deadline.
+//! The dispatcher's API: a cheaply cloneable handle whose calls go to the owner loop, each with a deadline.
 
 mod archive;
 mod incidents;
@@ -28,16 +28,16 @@ use crate::driver::{Class, Driver, Event};
 use crate::event::{Reply, not_leading};
 use crate::storage::Log;
 
-/// Time limit for the dispatcher's answer to a request.
+/// Time limit for the dispatcher's response to a request.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Size of all submissions that may wait at the same time, in KiB. Payloads that are just being written count, too.
+/// Limit on the total size of pending submissions, in KiB, including payloads that are being written.
 pub(crate) const SUBMISSIONS_KIB_MAX: u32 = 64 * 1_024;
 
-/// Sends requests to the dispatcher. Clones of a handle talk to the same dispatcher.
+/// Sends requests to the dispatcher. All clones of a handle refer to the same dispatcher.
 ///
 /// # Cancel safety
-/// Dropping a call's future loses the answer, but the dispatcher may still carry out the request.
+/// Dropping a call's future loses the response, but the dispatcher may still execute the request.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) node: NodeId,
@@ -56,11 +56,11 @@ pub struct Handle {
     pub(crate) permit: Option<Arc<Permit>>,
 }
 
-/// Reason why a request got no answer.
+/// The reason why a request received no response.
 enum CallFailure {
-    /// The dispatcher did not take the request, so nothing was done.
+    /// The dispatcher did not receive the request, so nothing was done.
     NotTaken,
-    /// The dispatcher took the request but did not answer in time, so it may have been carried out.
+    /// The dispatcher received the request but did not respond in time, so the request may have been executed.
     Unanswered,
 }
 
@@ -156,17 +156,17 @@ impl Handle {
         Self { permit, ..self }
     }
 
-    /// Handles a runner's heartbeat and returns the answer for the runner.
+    /// Handles a runner's heartbeat and returns the response.
     ///
     /// # Errors
-    /// This node is not the leader, or it cannot be sure at the moment that it still is.
+    /// This node is not the leader, or it currently does not hold the leader's lease.
     pub async fn heartbeat(&self, beat: Heartbeat) -> Result<HeartbeatReply, NotLeading> {
         let event = |reply| Event::new(Class::Report, move |driver, now| driver.heartbeat(now, beat, reply));
         self.call(&self.reports, CALL_DEADLINE, event).await.unwrap_or_else(|_| Err(self.not_leading()))
     }
 
-    /// Records the ends of attempts that a runner reports. Returns the attempts whose ends are stored durably, so that the runner
-    /// may forget them.
+    /// Records the outcomes that a runner reports. Returns the attempts whose outcomes are stored durably, so that the runner may
+    /// discard them.
     ///
     /// # Errors
     /// See [`heartbeat`](Self::heartbeat).
@@ -197,21 +197,21 @@ impl Handle {
         runners.await.unwrap_or_default()
     }
 
-    /// Returns the silent nodes whose attempts may still run, each with the time until the attempts are certainly over.
+    /// Returns the silent nodes whose attempts may still run, each with the time until the attempts must have terminated.
     pub async fn fences(&self) -> Vec<FenceStatus> {
         let fences = self.execute(Class::Any, immediately, |driver, now| Ok(driver.core.fences(now)));
         fences.await.unwrap_or_default()
     }
 
-    /// Returns the leader's present numbers, for its metrics. None if the dispatcher has stopped, or does not answer `within` that
-    /// time.
+    /// Returns the current values of the leader's gauges, or `None` if the dispatcher has stopped or does not respond `within`
+    /// that time.
     pub async fn gauges(&self, within: Duration) -> Option<Gauges> {
         let event = |reply: Reply<Gauges>| {
             Event::new(Class::Any, move |driver, now| {
                 let _ = reply.send(driver.core.gauges(now, driver.parts.log.status()));
             })
         };
-        // Not behind clients' requests, which wait while the task log does not keep up. That is when these numbers matter.
+        // Bypasses the requests of clients, which wait while the task log falls behind, exactly when the gauges matter most.
         self.call(&self.reports, within, event).await.ok()
     }
 
@@ -227,7 +227,7 @@ impl Handle {
         *self.progress_at.borrow()
     }
 
-    /// Returns a channel that receives a reason if the dispatcher fails for good. The caller should then give up the leadership
+    /// Returns a channel that receives a reason if the dispatcher fails permanently. The caller should then resign the leadership
     /// and stop the dispatcher.
     pub fn failed(&self) -> watch::Receiver<Option<String>> {
         self.failed.clone()

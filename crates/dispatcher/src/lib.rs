@@ -1,4 +1,4 @@
-//! The leader's dispatcher: owns the task database, gives tasks to runners, and records what becomes of them.
+//! The leader's dispatcher: owns the task database, assigns tasks to runners, and records their outcomes.
 //!
 //! ```text
 //!  Recovering ──recover──▶ Dispatching ──drain──▶ Draining ──stop──▶ Stopped
@@ -8,18 +8,18 @@
 //!
 //!  Handle ─▶ events ─▶ driver (owner loop) ─▶ core (no IO) ─▶ changes ─▶ log ─▶ commit
 //!     ▲                    ▲                                                    │
-//!     └──── replies ───────┴──── starts, questions to runners ◀── released ◀────┘
+//!     └──── replies ───────┴──── starts, queries to runners ◀──── released ◀────┘
 //! ```
 //!
-//! One value is one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] makes it serve, and a
-//! [`Handle`] sends requests to it. The driver alone touches the core, hands it the time, and never awaits a call or a commit
-//! inline. The core combines the [`task_engine`] with the controllers [`schedules`], [`runs`] and [`notices`], whose crates list
-//! their own invariants.
+//! Each dispatcher serves one term of leadership: [`Dispatcher::new`] takes the term, [`Dispatcher::recover`] starts serving, and
+//! a [`Handle`] sends requests to it. The driver has exclusive access to the core, supplies the time, and never awaits a call or
+//! a commit inline. The core combines the [`task_engine`] with the controllers [`schedules`], [`runs`] and [`notices`], whose
+//! crates list their own invariants.
 //!
-//! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The
-//! core is ahead of the log, so the driver holds replies and calls back until the commit of the turn that decided them.
+//! **Invariant:** nothing is acknowledged, sent or shown before the changes that it depends on have committed. The core is ahead
+//! of the log, so the driver defers replies and calls until the commit of the turn that decided them.
 //!
-//! **Invariant:** outside of the lease no heartbeat is answered, no attempt is started and none is given up.
+//! **Invariant:** without the lease, no heartbeat is acknowledged, and no attempt is started or abandoned.
 
 mod phase;
 pub use phase::machine::{

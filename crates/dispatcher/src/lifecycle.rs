@@ -22,7 +22,7 @@ use crate::driver::{Driver, EVENTS_MAX, Parts};
 use crate::handle::{Handle, SUBMISSIONS_KIB_MAX};
 use crate::storage::{Authority, Opened, Storage};
 
-/// Time for which a new leader waits for the members to report what they run. Later answers are handled while it already serves.
+/// Time for which a new leader waits for the members' inventories. Later responses are handled after it has begun to serve.
 const SURVEY: Duration = Duration::from_millis(500);
 
 /// Time limit for the first commit of a new leader.
@@ -51,11 +51,11 @@ pub enum RecoverFailure {
 /// Result of stopping the dispatcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Descriptions of everything that could not be ended or closed properly. Empty if there was no problem.
+    /// Descriptions of everything that could not be stopped or closed properly. Empty if there was no problem.
     pub problems: Vec<String>,
 }
 
-/// What the dispatcher needs for one term of leadership, besides its configuration and storage.
+/// The inputs for one term of leadership, besides the configuration and the storage.
 #[derive(Debug)]
 pub(crate) struct Inputs {
     pub(crate) token: proto::FencingToken,
@@ -66,7 +66,7 @@ pub(crate) struct Inputs {
     pub(crate) progress: Progress,
 }
 
-/// The running owner loop, with the signals that make it drain and end.
+/// The running owner loop, with the signals that make it drain and stop.
 #[derive(Debug)]
 pub(crate) struct Loop {
     pub(crate) epoch: proto::Epoch,
@@ -77,7 +77,7 @@ pub(crate) struct Loop {
     pub(crate) config: Config,
 }
 
-/// Reads the log, commits the first record of the new term of leadership, asks the runners what they run, and starts the loop.
+/// Reads the log, commits the first record of the new term, queries the runners for their attempts, and starts the loop.
 pub(crate) async fn recover(
     config: &Config,
     storage: &mut dyn Storage,
@@ -92,7 +92,7 @@ pub(crate) async fn recover(
     }
 }
 
-/// Injects a bug for tests: the last tasks that schedules have created are created again under other ids.
+/// Injects a bug for tests: the last tasks that schedules have created are created again under other IDs.
 fn forget_last_ticks(db: &mut Database, epoch: Epoch) {
     for key in db.schedule_keys() {
         db.change_schedule(key, |schedule| {
@@ -137,7 +137,7 @@ async fn begin(
     }
     db.granted(config.fence_after);
     if db.is_dirty() {
-        // No heartbeat may be answered before the log holds the longest right to run.
+        // No heartbeat may be acknowledged before the log contains the longest right to run.
         let commit = log.append(db.take_changes()).map_err(|error| RecoverFailure::Log(error.to_string()))?;
         match tokio::time::timeout(FIRST_COMMIT, commit).await {
             Ok(Ok(())) => {}
@@ -220,7 +220,7 @@ async fn begin(
 }
 
 /// Runs slow work on a separate thread, so that the dispatcher is not reported as hanging; with a million tasks the work takes
-/// seconds. If the future is dropped, the result is lost, but the work still runs to its end.
+/// seconds. If the future is dropped, the result is lost, but the work still runs to completion.
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, RecoverFailure> {
@@ -228,7 +228,7 @@ async fn run_blocking<T: Send + 'static>(
     done.map_err(|error| RecoverFailure::Unreadable(format!("replay crashed: {error}")))
 }
 
-/// Ends the loop and closes the storage. Both together take at most `within`.
+/// Stops the loop and closes the storage. Both together take at most `within`.
 pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Duration) -> Report {
     let until = tokio::time::Instant::now() + within;
     let mut problems = Vec::new();
@@ -244,7 +244,7 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
         Ended::Overdue => {
             problems
                 .push(format!("the dispatcher loop did not stop within {:?} and was aborted", within / 2));
-            // A term is over only when nothing acts for it any more.
+            // A term ends only when nothing can act on its behalf anymore.
             work.owner.gone().await;
         }
     }

@@ -1,6 +1,6 @@
-//! What the leader counts.
+//! The leader's counters and histograms.
 //!
-//! Decisions are ahead of the log, and a count cannot be taken back. So what was decided waits in [`Counted`] for its
+//! Decisions are ahead of the log, and a counter cannot be decremented. Increments therefore wait in [`Counted`] for their
 //! commit.
 
 use std::time::Duration;
@@ -10,10 +10,10 @@ use proto::task::TaskState;
 use task_engine::Rejection;
 use task_store::{Tally, TickTally};
 
-/// Number of kinds of tasks that are counted apart, besides those that this node runs.
+/// Number of task kinds that are counted separately, besides those that this node runs.
 const KINDS_MAX: usize = 32;
 
-/// Number of schedules whose ticks are counted apart. Those of further schedules are counted together.
+/// Number of schedules whose ticks are counted separately. Those of further schedules are counted together.
 pub(crate) const SCHEDULES_MAX: usize = 500;
 
 /// Bounds of the buckets for the time until a task is started, in seconds: from 5 ms to an hour.
@@ -47,7 +47,7 @@ impl From<Final> for &'static str {
     }
 }
 
-/// What became of a schedule's tick.
+/// The outcome of a schedule's tick, as a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 enum TickOutcome {
@@ -61,7 +61,7 @@ impl Value for TickOutcome {
     const LABEL: &'static str = "outcome";
 }
 
-/// Counters of a leader. Clones count together, over all terms of a node, and the default counts for nobody.
+/// Counters of a leader. Clones share their values, which span all terms of a node. The default value is not exported.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     accepted: Counter,
@@ -80,7 +80,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Creates counters for a node that runs these kinds of tasks. Those of other nodes get counters as they come.
+    /// Creates counters for a node that runs these kinds of tasks. Counters for other kinds are created on first use.
     pub fn new(kinds: impl IntoIterator<Item = String>) -> Self {
         let kinds: Vec<_> = kinds.into_iter().collect();
         Self {
@@ -117,7 +117,7 @@ impl Metrics {
         self.refused.of(reason).inc_by(tasks as u64);
     }
 
-    /// Counts what has committed.
+    /// Adds the counts of committed changes.
     pub(crate) fn count(&self, Counted { tally, start_delays }: Counted) {
         self.accepted.inc_by(tally.accepted);
         for (kind, states) in tally.ended {
@@ -141,7 +141,7 @@ impl Metrics {
     }
 }
 
-/// What was decided since the last commit, and counts once that has committed.
+/// The counts of one turn, which are added to the metrics once its changes have committed.
 #[derive(Debug)]
 pub(crate) struct Counted {
     pub(crate) tally: Tally,

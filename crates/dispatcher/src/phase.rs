@@ -27,7 +27,7 @@ pub(crate) mod machine {
         phase: P,
     }
 
-    /// The dispatcher reads the log, and the runners report what they run. No task is assigned yet.
+    /// The dispatcher reads the log, and the runners report their running attempts. No task is assigned yet.
     #[phase]
     #[derive(Debug)]
     pub struct Recovering {
@@ -44,7 +44,7 @@ pub(crate) mod machine {
         work: Loop,
     }
 
-    /// The dispatcher accepts and assigns no further tasks. It still records how running attempts end.
+    /// The dispatcher accepts and assigns no further tasks. It still records the outcomes of running attempts.
     #[phase]
     #[derive(Debug)]
     pub struct Draining {
@@ -52,7 +52,7 @@ pub(crate) mod machine {
         work: Loop,
     }
 
-    /// The dispatcher has ended, and its storage is closed.
+    /// The dispatcher has stopped, and its storage is closed.
     #[phase]
     #[derive(Debug)]
     pub struct Stopped {
@@ -92,14 +92,14 @@ pub(crate) mod machine {
             Self { phase: Recovering { config, storage, inputs } }
         }
 
-        /// Returns the counter of what [`recover`](Self::recover) has read and restored so far, by which slow recovery can be
-        /// told from one that hangs.
+        /// Returns a counter of the items that [`recover`](Self::recover) has read and restored so far, which distinguishes a
+        /// slow recovery from a hung one.
         pub fn progress(&self) -> Progress {
             self.phase.inputs.progress.clone()
         }
 
-        /// Reads the log, commits the first record of the new term of leadership, and asks all members what they run. If
-        /// ZooKeeper cannot be reached, this tries again until `cancel` is cancelled.
+        /// Reads the log, commits the first record of the new term, and queries all members for their running attempts. If
+        /// ZooKeeper is unreachable, this retries until `cancel` is cancelled.
         ///
         /// # Errors
         /// See [`RecoverFailure`]. Everything that had been opened is closed again.
@@ -132,7 +132,7 @@ pub(crate) mod machine {
             self.phase.work.handle.clone()
         }
 
-        /// Stops accepting and assigning tasks. Running attempts go on.
+        /// Stops accepting and assigning tasks. Running attempts continue.
         #[edge(to = Draining)]
         pub fn drain(self) -> Dispatcher<Draining> {
             let Dispatching { storage, work } = self.phase;
@@ -143,7 +143,7 @@ pub(crate) mod machine {
     }
 
     impl Dispatcher<Draining> {
-        /// Writes the last changes and closes the storage. Whatever has not ended after `within` is abandoned.
+        /// Writes the last changes and closes the storage. Any work that has not finished after `within` is abandoned.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Dispatcher<Stopped> {
             let Draining { storage, work } = self.phase;
@@ -155,7 +155,7 @@ pub(crate) mod machine {
     }
 
     impl Dispatcher<Stopped> {
-        /// Returns what went wrong while the dispatcher was being stopped.
+        /// Returns the problems that occurred while the dispatcher was stopping.
         pub fn report(&self) -> &Report {
             &self.phase.report
         }

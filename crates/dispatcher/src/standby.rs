@@ -1,18 +1,19 @@
-//! Warm standby: the node that is to lead next reads the task log and builds the database while another node still leads.
+//! Warm standby: the next leader reads the task log and builds the database while another node still leads.
 //!
-//! The copy is never trusted on its own. [`Dispatcher::recover`](crate::Dispatcher::recover) continues from it and reads the
-//! changes since then, behind a segment of the new term. The result is the same as that of a whole replay.
+//! The copy is never trusted on its own. [`Dispatcher::recover`](crate::Dispatcher::recover) continues from it, and reads all
+//! later changes that precede the new term's first segment. The result is the same as that of a full replay.
 //!
-//! # The way of one handover
+//! # Handover
 //!
-//! 1. The leader asks the next node in line to read the log ahead (`LeaderRpc::prepare`), and dispatches on. That node builds the
-//!    database ([`Standby`]), and follows the log, segment by segment.
-//! 2. The leader's dispatcher ends. Then `leader` is deleted, in favour of the node that is named in `epoch`, which claims.
-//! 3. The new term opens the log behind what was read. If the last segment that was read is still that segment, only newer ones are
-//!    read, and a segment of the new term is committed behind all of them. Otherwise everything is read, as after a crash.
-//! 4. Heartbeats that came before the new leader serves have waited for it. The runners get their grants, and starts follow.
+//! 1. The leader requests that its successor read the log ahead (`LeaderRpc::prepare`), and continues to dispatch. The successor
+//!    builds the database ([`Standby`]), and follows the log segment by segment.
+//! 2. The leader's dispatcher stops. `leader` is then deleted, and the node that is named in `epoch` claims the leadership.
+//! 3. The new term opens the log. If the last segment that was read is unchanged, only newer ones are read, and a segment of the
+//!    new term is committed after all of them. Otherwise the whole log is read, as after a crash.
+//! 4. The new leader handles the heartbeats that have waited for it. The runners receive their grants, and starts follow.
 //!
-//! **Invariant:** what was read before the term is trusted only behind a segment of the new term, like everything that is read in it.
+//! **Invariant:** data that was read before the term, like data read in it, is trusted only once a segment of the new term
+//! follows it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +68,7 @@ impl Standby {
     /// See [`StandbyError`]. The connection is closed again.
     ///
     /// # Cancel safety
-    /// The future may be dropped. The ZooKeeper session then expires by itself.
+    /// The future may be dropped. The ZooKeeper session then expires automatically.
     pub async fn read(options: &Options) -> Result<Self, StandbyError> {
         let connecting =
             Session::connect(&options.coord, Arc::clone(&options.runtime), Arc::clone(&options.config.clock));
@@ -90,10 +91,10 @@ impl Standby {
         Ok((ahead, replayed.map_err(|error| StandbyError::Unreadable(error.to_string()))?))
     }
 
-    /// Reads what was added to the log since the last call. Returns the number of log segments that were read.
+    /// Reads the changes that were appended to the log since the last call. Returns the number of segments that were read.
     ///
     /// # Errors
-    /// See [`StandbyError`]. The copy cannot be used any more.
+    /// See [`StandbyError`]. The copy can no longer be used.
     ///
     /// # Cancel safety
     /// The future may be dropped. Everything that was read is kept.
@@ -108,7 +109,7 @@ impl Standby {
     /// Closes the ZooKeeper session of the copy.
     ///
     /// # Cancel safety
-    /// The future may be dropped. The session then expires by itself.
+    /// The future may be dropped. The session then expires automatically.
     pub async fn close(self, within: Duration) {
         self.session.close(within).await;
     }
@@ -123,12 +124,12 @@ impl Unfenced {
         &self.link
     }
 
-    /// Hands the session over to the caller, who has to close it.
+    /// Transfers the session to the caller, which must close it.
     pub(crate) fn take(mut self) -> Option<Session> {
         self.session.take()
     }
 
-    /// Closes the session. A failure is only reported in the log output, because the session expires by itself.
+    /// Closes the session. A failure is only logged, because the session expires automatically.
     async fn close(self, within: Duration) {
         if let Some(session) = self.take()
             && let Err(error) = session.close(within).await

@@ -1,4 +1,4 @@
-//! Storage of the dispatcher as small traits, so that tests and simulations can bring their own.
+//! The dispatcher's storage traits, which let tests and simulations supply their own implementations.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub use coord::log::{BodyRef, Change, Live};
 
 pub use crate::standby::StandbyDatabase;
 
-/// Reason why the log refused changes. Nothing was written.
+/// Reason why the log rejected changes. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// Too many changes wait to be written; try again later.
@@ -28,13 +28,13 @@ pub enum Refused {
     Stopped,
 }
 
-/// Failure after which the log cannot be used any more. Changes that had not committed may or may not have been written.
+/// Failure after which the log can no longer be used. Changes that had not committed may or may not have been written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// Another node has become leader and writes the log.
     #[error("another leader has taken over the task log")]
     Deposed,
-    /// Any other failure, described in words.
+    /// Any other failure, with its message.
     #[error("{0}")]
     Broken(String),
 }
@@ -51,7 +51,7 @@ pub enum BodyFailure {
     /// ZooKeeper does not accept the payload, for this reason.
     #[error("{0}")]
     Refused(String),
-    /// Any other failure, described in words.
+    /// Any other failure, with its message.
     #[error("{0}")]
     Broken(String),
 }
@@ -102,7 +102,7 @@ pub trait Log: Debug + Send + Sync {
     /// deleted.
     fn collect_bodies(&self, referenced: Vec<BodyRef>) -> BoxFuture<'static, Result<usize, BodyFailure>>;
 
-    /// Returns a channel that receives the failure after which the log cannot be used any more.
+    /// Returns a channel that receives the failure after which the log can no longer be used.
     fn failure(&self) -> watch::Receiver<Option<Failure>>;
 }
 
@@ -116,8 +116,8 @@ pub struct Opened {
     /// Database of the standby with all later changes. None if there is no standby, or if its copy of the log cannot be
     /// continued.
     pub standby: Option<StandbyDatabase>,
-    /// Session timeout that was agreed with ZooKeeper. For that long, an earlier leader may go on answering heartbeats without
-    /// knowing that it has been replaced.
+    /// Session timeout that was negotiated with ZooKeeper. For that long, an earlier leader may continue to acknowledge
+    /// heartbeats without detecting that it has been replaced.
     pub session_timeout: Duration,
 }
 
@@ -129,20 +129,20 @@ pub trait Storage: Debug + Send {
     /// The log cannot be opened or read. [`close`](Self::close) has to be called nevertheless.
     fn open(&mut self, cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, String>>;
 
-    /// Writes queued changes and closes the log. Whatever has not ended after `within` is abandoned.
+    /// Writes queued changes and closes the log. Any work that has not finished after `within` is abandoned.
     ///
     /// # Errors
-    /// Something could not be closed and was abandoned. The text says what.
+    /// A resource could not be closed and was abandoned. The message names it.
     fn close(self: Box<Self>, within: Duration) -> BoxFuture<'static, Result<(), String>>;
 }
 
-/// Tells whether this node is still the leader.
+/// Reports whether this node is still the leader.
 pub trait Authority: Debug + Send + Sync {
     /// Returns true if this node is certainly the leader at the moment of the call.
     fn holds(&self) -> bool;
 
-    /// Returns true if this node is still the leader, so that it may send something now. `kind` says what: `start`, `answer` or
-    /// `ack`. Tests record it.
+    /// Returns true if this node is still the leader, so that it may send a message now. `kind` is the type of the message, which
+    /// tests record: `start`, `answer` or `ack`.
     fn permits(&self, kind: &'static str) -> bool {
         let _ = kind;
         self.holds()

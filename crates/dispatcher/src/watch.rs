@@ -24,7 +24,7 @@ struct Watcher<R> {
     reply: R,
 }
 
-/// Calls that wait until one of their tasks changes. `R` is what is needed to answer a call.
+/// Calls that wait until one of their tasks changes. `R` is the reply handle of a call.
 #[derive(Debug)]
 #[derive_where::derive_where(Default)]
 pub(crate) struct Watchers<R> {
@@ -63,7 +63,7 @@ impl<R> Watchers<R> {
         self.all.insert(number, Watcher { tasks, account, until, reply });
     }
 
-    /// Removes and returns the calls that can be answered because one of their tasks has changed.
+    /// Removes and returns the calls for which one of the tasks has changed.
     pub(crate) fn wake(
         &mut self,
         db: &Database,
@@ -80,7 +80,7 @@ impl<R> Watchers<R> {
         woken.into_iter().filter_map(|number| self.take(number)).collect()
     }
 
-    /// Removes and returns the calls that have waited for as long as they wanted.
+    /// Removes and returns the calls whose timeouts have expired.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(Vec<(TaskId, u64)>, R)> {
         let mut expired = Vec::new();
         while let Some(&(until, number)) = self.by_time.first()

@@ -1,4 +1,4 @@
-//! Compact news, and the merging of those that are alike.
+//! Compact feed events, and the merging of similar ones.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use proto::schedule::ScheduleName;
 use proto::{NodeId, TaskId};
 use task_store::Moved;
 
-/// Number of tasks that may make the same move at once and still be named one by one.
+/// Number of tasks that may make the same state change simultaneously and still be listed individually.
 pub(super) const ALONE_MAX: u32 = 10;
 
-/// Greatest age of a change that takes up another, in milliseconds.
+/// Maximum age of an entry into which another is merged, in milliseconds.
 const TAKES_UP_MS: u64 = 60_000;
 
-/// Something that has happened, and when.
+/// An event with its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// Unix time in milliseconds.
@@ -21,7 +21,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Adds similar tasks that made the same move a little later. Returns false if the other entry is not like this one.
+    /// Merges a slightly later entry for similar tasks with the same state change. Returns false if the two cannot be merged.
     pub(super) fn take_up(&mut self, other: &Self) -> bool {
         let (FeedEvent::Moved(all), FeedEvent::Moved(more)) = (&mut self.news, &other.news) else {
             return false;
@@ -36,16 +36,16 @@ impl Entry {
     }
 }
 
-/// An entry of the feed of changes. Its names and reasons are looked up when a client reads it.
+/// An event of the change feed. Its names and reasons are looked up when a client reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FeedEvent {
-    /// The node that keeps this feed has begun to lead.
+    /// The node that maintains this feed has become the leader.
     Leads,
-    /// Tasks are in another state.
+    /// Tasks have changed their state.
     Moved(Moved),
     /// A run of the schedule failed.
     ScheduleFailed(ScheduleName, TaskId),
-    /// Something happened to a node. The text goes on after the node's name.
+    /// A node has changed its state. The message follows the node's name.
     Node(NodeId, &'static str, String),
     /// An operator has paused or resumed the cluster.
     Cluster(String),
@@ -53,8 +53,8 @@ pub(crate) enum FeedEvent {
     Vip(NodeId, String),
 }
 
-/// Merges moves of many similar tasks into one entry each, at the place of the first one. Each entry comes with the number of its
-/// turn.
+/// Merges the state changes of many similar tasks into one entry each, at the position of the first. Each entry is paired with
+/// the number of its turn.
 pub(super) fn merge(entries: Vec<(u64, Entry)>) -> Vec<(u64, Entry)> {
     let key = |entry: &Entry| match &entry.news {
         FeedEvent::Moved(moved) => Some(moved.merge_key()),

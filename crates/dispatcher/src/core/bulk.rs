@@ -1,7 +1,7 @@
-//! Requests for all tasks that match a filter. They are carried out in slices, between which the owner loop does everything else.
+//! Requests for all tasks that match a filter. They are executed in slices, between which the owner loop handles other work.
 //!
-//! A request first collects the tasks that match, and then changes them one slice after the other. Both may take many turns. A task
-//! that changes in between is examined again when its turn comes.
+//! A request first collects the matching tasks, and then changes them slice by slice. Both stages may take many turns. A task
+//! that changes in between is checked again when it is processed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use text::count;
 
 use super::Core;
 
-/// Number of tasks that one slice changes. This takes a few milliseconds, in which the leader does nothing else.
+/// Number of tasks that one slice changes. A slice blocks the leader for a few milliseconds.
 const SLICE: usize = 1_000;
 
-/// A request that is being carried out.
+/// A bulk request in progress.
 #[derive(Debug)]
 pub(crate) struct Bulk {
     order: BulkOrder,
@@ -47,7 +47,7 @@ pub(crate) struct Bulk {
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Searches for tasks behind this one.
+    /// Searches for matching tasks after this cursor.
     Search(Option<Cursor>),
     Act,
 }
@@ -113,7 +113,7 @@ impl Bulk {
         Self { permit, ..self }
     }
 
-    /// Returns what was requested. A repeated request is recognized by it.
+    /// Returns the request's parameters, by which a repeated request is recognized.
     pub(crate) const fn request(&self) -> (&BulkOrder, Unmet, Option<&GroupScope>) {
         (&self.order, self.unmet, self.scope.as_ref())
     }
@@ -123,7 +123,7 @@ impl Bulk {
         self.order.expect.is_some()
     }
 
-    /// Explains how far the request has come, for a caller who has to give it again.
+    /// Describes the progress of an aborted request, for a caller that has to repeat it.
     pub(crate) fn broken_off(&self) -> String {
         let (done, all) = (count(self.done.done), count(self.done.matched));
         match self.stage {
@@ -170,14 +170,14 @@ impl Bulk {
 }
 
 impl Core {
-    /// Carries out the next slice of a request. Returns the response once everything is done.
+    /// Executes the next slice of a request. Returns the response once the request is complete.
     pub(crate) fn advance(&mut self, now: Now, bulk: &mut Bulk) -> Option<Result<BulkDone, ApiError>> {
         match bulk.stage {
             Stage::Search(after) => self.search(bulk, after),
             Stage::Act => {
                 for _ in 0..SLICE {
-                    // A task is accepted after those that it depends on. Newest first, none starts because another is cancelled;
-                    // oldest first, those that are retried wait for each other.
+                    // A task is accepted after its dependencies. Cancelling newest first starts no task because another is
+                    // cancelled; retrying oldest first makes the retried tasks wait for each other.
                     let next = match bulk.order.action {
                         BulkAction::Cancel => bulk.found.pop_last(),
                         BulkAction::Retry => self.next_to_retry(&mut bulk.found),
@@ -284,7 +284,7 @@ impl Core {
                 return reject(&mut bulk.done, id, deferral(dependency));
             }
         }
-        // A run is cancelled before its steps. Otherwise it would take their cancellation for a failure.
+        // A run is cancelled before its steps. Otherwise it would treat their cancellation as a failure.
         let run = self.db().get(id).and_then(|task| self.db().run_of(task));
         if let Some(run) = run.filter(|run| bulk.found.contains_key(&run.order())) {
             self.engine.stop_run(now, run.id(), false);
@@ -305,7 +305,7 @@ impl Core {
                 self.engine.end_backoff(now, id);
                 Ok(())
             }
-            // Once more would declare that nothing of it runs.
+            // A second cancellation would declare that the task's processes have exited.
             BulkAction::Cancel if self.db().get(id).is_some_and(|it| it.state() == TaskState::Cancelling) => {
                 Ok(())
             }
@@ -325,7 +325,7 @@ impl Core {
     }
 }
 
-/// Returns the states in which the action finds its tasks.
+/// Returns the states of the tasks to which the action applies.
 fn states(action: BulkAction, filter: &ListFilter) -> Result<BTreeSet<TaskState>, ApiError> {
     let invalid = |message| Err(ApiError::new(ApiErrorKind::Invalid, message));
     if filter.after.is_some() || filter.limit.is_some() {

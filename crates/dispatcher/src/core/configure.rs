@@ -1,10 +1,10 @@
-//! The cluster's configuration: brings schedules, quotas, jobs and notification routes in line with one of its revisions.
+//! Reconciles schedules, quotas, jobs and notification routes with a revision of the cluster's configuration.
 //!
-//! A turn adds or changes a limited number of schedules, so that the leader serves others meanwhile. A record of the revision is
-//! written after everything else, so that a leader that finds an earlier one repeats the whole. Repeating changes nothing: what is
-//! as the revision says stays as it is, with its progress.
+//! A turn adds or changes a limited number of schedules, so that the leader can serve other requests meanwhile. The revision is
+//! recorded last, so a leader that finds an earlier one repeats the reconciliation. This is idempotent: an item that already
+//! matches the revision is left unchanged, including its progress.
 //!
-//! Records of schedules and quotas have a mark if they came with the configuration. Only these are removed once it lacks them.
+//! Schedules and quotas are marked if they came from the configuration. Only marked ones are removed when it omits them.
 
 use std::collections::BTreeMap;
 
@@ -20,49 +20,48 @@ use task_engine::Now;
 
 use super::Core;
 
-/// Number of schedules that one turn adds or changes.
+/// Maximum number of schedules that one turn adds or changes.
 const CHANGED_MAX: usize = 200;
 
-/// Number of schedules that could not be added or changed after which a turn stops.
+/// Number of errors after which a turn stops adding or changing schedules.
 const PROBLEMS_MAX: usize = 100;
 
 /// The workload of a revision of the cluster's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// The revision that they belong to.
+    /// The revision that the workload belongs to.
     pub revision: ConfigRevision,
-    /// The caller to whom the schedules' tasks belong; none if unknown.
+    /// The caller that owns the schedules' tasks, if known.
     pub owner: Option<Box<str>>,
     /// The schedules, quotas, jobs and notification routes.
     pub workload: Workload,
-    /// True if everything is compared again although it was already in line with this revision once. This reverts what was changed
-    /// manually since.
+    /// True to reconcile even if this revision has already been applied, which reverts later manual changes.
     pub again: bool,
 }
 
 /// The state of the cluster, compared with a workload that is to be applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Examined {
-    /// What exists now.
+    /// The current workload.
     pub present: PresentWorkload,
     /// Reasons why this leader would reject the workload, one line each.
     pub refusals: Vec<String>,
-    /// What is allowed and perhaps not intended, one line each.
+    /// Warnings about changes that are allowed but may be unintended, one line each.
     pub notes: Vec<String>,
 }
 
-/// What one turn has achieved.
+/// The result of one turn of a reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Step {
-    /// What could not be done, one line each.
+    /// The changes that failed, one line each.
     pub(crate) problems: Vec<String>,
-    /// True if this turn has changed as much as one may, so that another has to follow.
+    /// True if this turn has reached its limit of changes, so that another must follow.
     pub(crate) more: bool,
 }
 
 impl Core {
-    /// Compares a workload with what exists. Its cron expressions are valid already.
-    /// `room` is the number of bytes that the log can still take.
+    /// Compares a workload with the current one. Its cron expressions have already been validated. `room` is the free space in
+    /// the log, in bytes.
     ///
     /// # Errors
     /// The cluster's feature level does not allow a configuration with schedules or quotas.
@@ -150,7 +149,7 @@ impl Core {
             .try_for_each(|(_, what)| self.engine.require(level::THIRD, what))
     }
 
-    /// Returns which limits on the number of schedules and quotas would be exceeded, one line each.
+    /// Describes the limits on the number of schedules and quotas that the workload would exceed, one line each.
     fn too_many(&self, workload: &Workload) -> Vec<String> {
         let mut refusals = Vec::new();
         let manual = self.db().schedules_after(None);
@@ -177,8 +176,8 @@ impl Core {
         refusals
     }
 
-    /// Brings the workload in line with a revision of the configuration, or comes closer to it. What could not be done is
-    /// to be tried again. `room` is the number of bytes that new records may still occupy in the log.
+    /// Performs one turn of the reconciliation with a revision of the configuration. The caller retries changes that failed.
+    /// `room` is the number of bytes that new records may still occupy in the log.
     ///
     /// # Errors
     /// The cluster's feature level does not allow a configuration with schedules or quotas.
@@ -190,7 +189,7 @@ impl Core {
     ) -> Result<Step, ApiError> {
         let Configuration { revision, owner, workload, again } = order;
         let before = self.db().settings().configured();
-        // As long as the configuration has only virtual IPs, the log has nothing of it.
+        // A configuration that has only ever had virtual IPs is not recorded in the log.
         if before == Some(revision) && !again || before.is_none() && workload.is_empty() {
             return Ok(Step::default());
         }
@@ -222,14 +221,14 @@ impl Core {
         if problems.is_empty() && !more {
             self.engine.set_configured(revision);
         } else if before == Some(revision) {
-            // It was in line once, and manual changes are not all reverted. Otherwise the next attempt would find nothing to do.
+            // Some manual changes are not reverted yet. Without clearing the revision, the next call would find nothing to do.
             self.engine.set_configured(ConfigRevision::NONE);
         }
         Ok(Step { problems, more })
     }
 
-    /// Sets the quotas of the configuration, and removes those that it does not have any more. Returns those for which there is no
-    /// room, one line each.
+    /// Sets the quotas of the configuration, and removes those that it no longer has. Returns a message for each quota for which
+    /// there is no room.
     fn configure_quotas(&mut self, planned: &BTreeMap<String, Quota>) -> Vec<String> {
         let settings = self.db().settings();
         let has =

@@ -23,14 +23,14 @@ enum Awaited {
     Tolerance,
     /// A promise that this node has made to the holder.
     Promise,
-    /// The promises that this node has to assume, for example after a crash.
+    /// The promises that this node must assume to exist, for example after a crash.
     UnknownPromises,
     /// Abandonment waits until the local node is admitted to the roster. This wait has no deadline.
     Admission,
 }
 
 impl Core {
-    /// Returns the earliest time at which an attempt can be abandoned without the help of its node, and what delays it.
+    /// Returns the earliest time at which an attempt can be abandoned without its node's confirmation, and the cause of the wait.
     fn countdown(&self, now: Now, attempt: AttemptId, open: &Open) -> (Instant, Awaited) {
         let promised = self.engine.promised_until(now, &open.node);
         let is_member =

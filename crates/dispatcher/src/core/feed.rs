@@ -9,7 +9,7 @@ use task_store::{Moved, TaskEvent};
 use super::Core;
 use crate::changes::{Entry, FeedEvent};
 
-/// Number of tasks that failed, and of others, with which the feed of a new leader begins.
+/// Number of failed tasks, and of other finished tasks, with which the feed of a new leader begins.
 const ENDED_SHOWN: usize = 50;
 
 impl Core {

@@ -1,4 +1,4 @@
-//! Numbers of the leader for its metrics, read when they are requested.
+//! The leader's gauges, which are computed on request.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use task_store::Task;
 use super::Core;
 use crate::metrics::{Counted, SCHEDULES_MAX};
 
-/// Number of waiting tasks that are examined to find the oldest, so that the response takes no time with a million of them.
+/// Number of waiting tasks that are examined to find the oldest, so that the response is fast even with a million of them.
 const CHECKS_MAX: usize = 1_024;
 
-/// The leader's present numbers.
+/// The current values of the leader's gauges.
 #[derive(Clone, Debug)]
 pub struct Gauges {
-    /// Number of tasks in each state, states without tasks included.
+    /// Number of tasks in each state, including states without tasks.
     pub tasks: Vec<(TaskState, u64)>,
-    /// Time for which the oldest of the tasks has waited that lack a slot or a suitable node. Zero if there is none.
+    /// The waiting time of the oldest task that lacks a slot or a suitable node. Zero if there is none.
     pub queue_oldest: Duration,
     /// Number of queued tasks that no available node can run.
     pub tasks_without_node: u64,
@@ -32,14 +32,14 @@ pub struct Gauges {
     pub suspended_workflows: u64,
     /// Size and limits of the task log.
     pub log: LogStatus,
-    /// Every node that the leader knows of.
+    /// All nodes that are known to the leader.
     pub nodes: Vec<NodeGauge>,
     /// The number of workers and the backlog of each kind, without the workers themselves.
     pub workers: WorkerList,
     /// True while an operator has paused the cluster.
     pub paused: bool,
-    /// For each schedule that is not paused, the ticks without a success since the last one with a success. After the first 500
-    /// names, the highest number of the others has none.
+    /// For each schedule that is not paused, the number of ticks since its last successful one. Schedules beyond the first 500
+    /// share one entry without a name, which has their maximum.
     pub since_success: Vec<(Option<String>, u64)>,
     /// The first 500 schedules whose runs do not start, each with the cause.
     pub stalled_schedules: Vec<(String, StallCause)>,
@@ -60,7 +60,7 @@ pub struct NodeGauge {
     pub attempts: u64,
 }
 
-/// State of a node's runner, as the leader knows it.
+/// The leader's view of a node's runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunnerSeen {
     /// The runner's node.
@@ -69,12 +69,12 @@ pub struct RunnerSeen {
     pub slots: Slots,
     /// Time since the runner's last acknowledged heartbeat. None if this leader has not acknowledged one yet.
     pub heard: Option<Duration>,
-    /// Fault because of which the node can run no tasks; none if it has no fault.
+    /// The fault that prevents the node from running tasks, if any.
     pub fault: Option<NodeFault>,
 }
 
 impl Core {
-    /// Returns the state of every runner that the leader knows of.
+    /// Returns the state of every known runner.
     pub(crate) fn runners(&self, now: Now) -> Vec<RunnerSeen> {
         let seen = self.engine.fleet().iter().map(|(node, runner)| RunnerSeen {
             node: node.clone(),
@@ -90,7 +90,7 @@ impl Core {
         (self.engine.attempts().len(), self.engine.queue().len())
     }
 
-    /// Returns the current numbers. `log` is the state of the task log.
+    /// Returns the current values of the gauges. `log` is the state of the task log.
     pub(crate) fn gauges(&self, now: Now, log: LogStatus) -> Gauges {
         let counts = self.db().counts();
         let count = |state| counts.iter().find(|(known, _)| *known == state).map_or(0, |(_, count)| *count);
@@ -118,7 +118,7 @@ impl Core {
         }
     }
 
-    /// Returns for how long the oldest of the tasks has waited that lack a slot or a suitable node.
+    /// Returns the waiting time of the oldest task that lacks a slot or a suitable node.
     ///
     /// The result is exact unless very many tasks with different priorities wait: then an old task of low priority may be missed.
     fn queue_oldest(&self, now: Now) -> Duration {
@@ -144,7 +144,7 @@ impl Core {
         named
     }
 
-    /// Returns what the metrics have to count once the newest changes have committed. None if nothing happened.
+    /// Returns the counts to add to the metrics once the newest changes have committed, or `None` if there are none.
     pub(crate) fn take_counted(&mut self) -> Option<Counted> {
         let (tally, start_delays) = self.engine.take_tally();
         self.notices.count_attempts(&tally);

@@ -32,7 +32,7 @@ impl Core {
         Ok(OperateDone { changed, now: self.operations(now) })
     }
 
-    /// Returns what operators have set (drained nodes, a pause, quotas) and the state of every known node.
+    /// Returns the operator settings (drains, the pause and quotas) and the state of every known node.
     pub(crate) fn operations(&self, now: Now) -> Operations {
         let settings = self.db().settings();
         let absent = settings.drains().filter(|(node, _)| self.engine.fleet().get(node).is_none());

@@ -17,7 +17,7 @@ pub(crate) struct Located {
 
 impl Core {
     /// Returns the node that has the output of an attempt. Number 0 represents the newest attempt. The task is retained for a
-    /// while, so that the caller can read on.
+    /// while, so that the caller can continue reading.
     ///
     /// # Errors
     /// The task or the attempt does not exist, or its node is not known.

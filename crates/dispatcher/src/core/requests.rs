@@ -18,8 +18,7 @@ use task_spec::authorize;
 use super::Core;
 
 impl Core {
-    /// Queues a task again that has finished without success, with all of its retries. The task waits for dependencies that have
-    /// not finished.
+    /// Requeues a task that has finished unsuccessfully, with all of its retries. The task waits for unfinished dependencies.
     ///
     /// # Errors
     /// The task does not exist or cannot be retried, a dependency is unmet, or the queue or quota is full.

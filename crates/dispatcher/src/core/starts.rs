@@ -10,7 +10,7 @@ use task_store::Task;
 
 use super::Core;
 
-/// Number of attempts that one call may ask a runner to start.
+/// Maximum number of attempts in one start request to a runner.
 const BATCH_MAX: usize = 64;
 
 /// Number of payload bytes from which no further attempt is added to a call. It is well below the size limit of a message.

@@ -15,8 +15,7 @@ use text::seconds;
 use super::Core;
 
 impl Core {
-    /// Explains why a task is in its current state. `suspended` is true if this node cannot be sure at the moment that it is the
-    /// leader.
+    /// Explains why a task is in its current state. `suspended` is true if this node currently does not hold the leader's lease.
     pub(crate) fn why(&self, now: Now, task: &Task, suspended: bool) -> Why {
         let (mut reason, mut remedy) = match task.state() {
             TaskState::Scheduled => self.why_scheduled(now, task),
@@ -115,8 +114,8 @@ impl Core {
         )
     }
 
-    /// Explains why a finished task ended. If it never started because another task failed, the explanation names the task that
-    /// failed first, because that is the one to retry.
+    /// Explains a task's final state. If the task never started because another task failed, the explanation names the root
+    /// cause, which is the task to retry.
     fn why_final(&self, task: &Task) -> Reason {
         let Some(cause) = self.engine.root_cause(task) else { return why_finished(task) };
         let (mut reason, _) = why_finished(task);
@@ -203,8 +202,8 @@ impl Core {
         (format!("{why}; the node is no longer responding"), Some(again + twice))
     }
 
-    /// Explains what happens to an attempt because its node is drained. The first text is the end of a sentence, the second is
-    /// the command that ends the drain. None if the node is not drained.
+    /// Explains the effect of a drain on an attempt. Returns the end of a sentence and the command that removes the drain, or
+    /// `None` if the node is not drained.
     fn drain_of(&self, now: Now, open: &Open) -> Option<(String, String)> {
         let drain = self.db().settings().drain(&open.node)?;
         let node = &open.node;
@@ -238,8 +237,7 @@ impl Core {
         Some((format!("the kind {kind:?} was paused{details}"), Some(format!("taskd kind resume {kind}"))))
     }
 
-    /// Describes which schedule created a task, and for which due time. The text is the end of a sentence. It is empty if no
-    /// schedule created the task.
+    /// Returns a trailing clause that names the schedule and the tick that created a task, or an empty string if there are none.
     fn origin_clause(&self, task: &Task) -> String {
         let Some(origin) = task.spec.origin.as_deref() else { return String::new() };
         let Origin { schedule: name, tick_ms, triggered, backfill } = origin;
@@ -261,8 +259,8 @@ impl Core {
         format!("; created by schedule {name} for the run due at {tick}{skipped}")
     }
 
-    /// Names the task that runs because this one failed, or the failed task because of which this one runs. The text is the end
-    /// of a sentence. It is empty if neither applies.
+    /// Returns a trailing clause that names the task's hook or callback, or the failed task for which it is one. The string is
+    /// empty if neither applies.
     fn hook_clause(&self, task: &Task) -> String {
         if let Some(failed) = hook_of(task) {
             return format!("; this task is the on-failure hook of task {failed}");

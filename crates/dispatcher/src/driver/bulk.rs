@@ -1,4 +1,4 @@
-//! Orders for many tasks: one slice a turn, and never more commits under way than leave room for other calls.
+//! Bulk requests: one slice per turn, with few enough pending commits that other calls are not delayed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::Driver;
 use crate::core::Bulk;
 use crate::event::Reply;
 
-/// Number of orders that may wait at the same time.
+/// Maximum number of pending bulk requests.
 const ORDERS_MAX: usize = 16;
 
-/// Number of answers that are remembered for callers who lost them.
+/// Number of responses that are retained for callers that lost them and repeat their requests.
 const ANSWERS_MAX: usize = 16;
 
 /// Number of unfinished commits up to which another slice begins. Every other call waits for the commits before its own.
@@ -24,7 +24,7 @@ const COMMITS_MAX: usize = 2;
 
 type Answer = Result<BulkDone, ApiError>;
 
-/// Orders that wait or are being carried out, the first one now, and the answers to the last ones.
+/// The pending bulk requests, of which the first is in progress, and the responses to the most recent ones.
 #[derive(Debug, Default)]
 pub(super) struct Bulks {
     orders: VecDeque<(Bulk, Vec<Reply<Answer>>)>,
@@ -32,7 +32,7 @@ pub(super) struct Bulks {
 }
 
 impl Driver {
-    /// Takes an order for many tasks. An order that is the same as another one, and based on the same count, gets its answer.
+    /// Accepts a bulk request. A duplicate of another request that is based on the same count receives that request's response.
     pub(crate) fn take_bulk(
         &mut self,
         now: Now,
@@ -77,14 +77,14 @@ impl Driver {
         }
     }
 
-    /// Carries out the next slice, if it is time. Returns true if the loop should go on with another one at once.
+    /// Executes the next slice, unless too many commits are pending. Returns true if another slice should follow immediately.
     pub(super) fn advance_bulk(&mut self, now: Now) -> bool {
         if self.groups.len() > COMMITS_MAX {
             return false; // The end of a commit wakes the loop.
         }
         let Some((bulk, replies)) = self.bulks.orders.front_mut() else { return false };
         if !bulk.changes() && replies.iter().all(Reply::is_closed) {
-            // Nobody waits for the number any more.
+            // No caller is waiting for the count anymore.
             self.bulks.orders.pop_front();
         } else if let Some(answer) = self.core.advance(now, bulk)
             && let Some((bulk, replies)) = self.bulks.orders.pop_front()
@@ -103,7 +103,7 @@ impl Driver {
         !self.bulks.orders.is_empty()
     }
 
-    /// Breaks all orders off, because this leader can change nothing more. `why` is the beginning of a sentence.
+    /// Aborts all bulk requests, because this leader can make no further changes. `why` is the beginning of the error message.
     pub(super) fn break_off_bulks(&mut self, why: &str) {
         for (bulk, replies) in self.bulks.orders.drain(..) {
             let error = ApiError::new(ApiErrorKind::Unknown, format!("{why}: {}", bulk.broken_off()));

@@ -1,4 +1,4 @@
-//! Commits: changes go to the log, and their consequences wait for the commit.
+//! Appends changes to the log, and defers their consequences until they have committed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const CHANGE_OVERHEAD: usize = 64;
 /// Number of obsolete workspaces that wait for the next heartbeats of their nodes.
 const OBSOLETE_MAX: usize = 65_536;
 
-/// Something that may be done only after a commit, such as sending an answer.
+/// An action that is deferred until a commit, such as sending a response.
 pub(super) enum Release {
     Reply(Box<dyn FnOnce() + Send>),
     Heartbeat(Reply<Result<HeartbeatReply, NotLeading>>, HeartbeatReply, NodeId, Incarnation),
@@ -32,9 +32,9 @@ pub(super) enum Release {
     /// A failed task to report in the log output.
     Failure(Box<notices::Failure>),
     Count(Counted),
-    /// Shows the news up to this turn in the feed of changes.
+    /// Allows the feed's events up to this turn to be published.
     FeedEvent(u64),
-    /// Lets the next heartbeat response tell a node to remove these workspaces.
+    /// Allows the next heartbeat response to instruct a node to remove these workspaces.
     Obsolete(Vec<WorkspaceId>),
 }
 
@@ -48,11 +48,10 @@ pub(super) struct Group {
 }
 
 impl Driver {
-    /// Hands all changes to the log. Answers and other consequences of the changes are held back until the changes have
-    /// committed.
+    /// Appends all changes to the log. Responses and other consequences of the changes are deferred until these have committed.
     pub(super) fn write(&mut self) {
         if self.refusing.is_some() {
-            // It may take hours until a commit. Runners report again, and clients have given up by then.
+            // The next commit may take hours. Runners repeat their reports, and clients will have timed out by then.
             self.held.retain(|release| {
                 matches!(release, Release::Effect(_) | Release::Failure(_) | Release::Count(_))
             });
@@ -63,7 +62,7 @@ impl Driver {
         self.held.extend(self.core.take_failures().into_iter().map(Box::new).map(Release::Failure));
         self.held.extend(self.core.take_counted().map(Release::Count));
         loop {
-            // While the log takes nothing, repeated changes of a record stay one change.
+            // While the log accepts no appends, repeated changes of a record coalesce into one.
             if self.unwritten.is_empty() && self.core.db().is_dirty() {
                 for (tasks, watching) in self.watchers.wake(self.core.db(), self.core.db().changed()) {
                     self.respond_to_watcher(&tasks, watching);
@@ -72,7 +71,7 @@ impl Driver {
                 split(self.core.take_changes(), self.parts.append_bytes_max, &mut self.unwritten);
             }
             let Some(changes) = self.unwritten.front() else { break };
-            // A refused append drops its changes, so it gets a copy. The records' bytes are shared.
+            // A rejected append drops its changes, so it gets a copy. The records' bytes are shared.
             match self.parts.log.append(changes.clone()) {
                 Ok(commit) => {
                     self.unwritten.pop_front();
@@ -116,12 +115,12 @@ impl Driver {
         }
     }
 
-    /// Does something that had to wait for a commit.
+    /// Performs an action that was deferred until a commit.
     pub(super) fn release(&mut self, release: Release) {
         match release {
             Release::Reply(reply) => reply(),
             Release::Heartbeat(reply, answer, node, incarnation) => {
-                // The time of the answer is noted before it is sent, never after. The lease is checked last.
+                // The time of the response is recorded before it is sent, never after. The lease is checked last.
                 let now = self.now();
                 self.core.engine.acknowledged(now, &node, incarnation);
                 let answer = if self.parts.lease.permits("answer") {
@@ -161,8 +160,8 @@ impl Driver {
         }
     }
 
-    /// Stops working for good after a failure. Requests whose changes have not committed are answered with an error that says
-    /// that the result is unknown.
+    /// Stops the dispatcher permanently after a failure. Requests whose changes have not committed fail with an error that
+    /// reports an unknown result.
     pub(super) fn fail(&mut self, why: String) {
         if !std::mem::replace(&mut self.broken, true) {
             tracing::error!(why, "dispatcher failed and cannot continue in this term");
@@ -178,7 +177,7 @@ impl Driver {
     }
 }
 
-/// Waits for the oldest commit that is under way. If there is none, this never completes. Dropping the future loses nothing.
+/// Waits for the oldest pending commit. If there is none, this never completes. Dropping the future loses nothing.
 pub(super) async fn first(groups: &mut VecDeque<Group>) -> Result<(), Failure> {
     match groups.front_mut() {
         Some(group) => (&mut group.commit).await,

@@ -25,15 +25,14 @@ pub(super) const BODY_BATCHES_MAX: usize = 1_024;
 pub(super) type Submissions = Vec<(Submission, Option<BodyRef>)>;
 
 impl Driver {
-    /// Sends an answer as soon as all changes up to now have committed.
+    /// Sends a response once all changes up to now have committed.
     pub(crate) fn reply<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
         self.held.push(Release::Reply(Box::new(move || {
             let _ = to.send(answer); // The caller may have given up.
         })));
     }
 
-    /// Sends the answer to a request that changes nothing. It waits for earlier changes to commit, unless ZooKeeper takes no
-    /// writes.
+    /// Sends the response to a read-only request. It waits for earlier changes to commit, unless ZooKeeper is rejecting writes.
     pub(crate) fn tell<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
         if self.refusing.is_some() {
             let _ = to.send(answer); // The caller may have given up.
@@ -42,13 +41,13 @@ impl Driver {
         }
     }
 
-    /// Returns the state of the tasks for a call that waits for changes. If there are too many for one answer, some are left out.
+    /// Returns the views of the tasks for a call that waits for changes. Some are omitted if they do not fit into one response.
     pub(super) fn views(&self, tasks: &[(TaskId, u64)]) -> Vec<TaskView> {
         let views = self.core.db().views(tasks);
         views.into_iter().map(|view| self.as_recorded(view)).collect()
     }
 
-    /// Shows a finished task as still running if its end cannot be committed at the moment, because the next leader might run it
+    /// Shows a finished task as still running if its outcome cannot currently be committed, because the next leader might run it
     /// again.
     pub(crate) fn as_recorded(&self, mut view: TaskView) -> TaskView {
         let unrecorded = view.finished_ms.is_some_and(|at| at > self.committed_ms);
@@ -75,7 +74,7 @@ impl Driver {
             return drop(reply.send(Err(NotLeading { node: self.parts.node.clone(), leader: None })));
         };
         if self.refusing.is_some() {
-            // Parts that need a commit are left out. Without any answer, the node would end all of its tasks.
+            // Parts that need a commit are omitted. Without any response, the node would terminate all of its attempts.
             answer.end.clear();
             answer.fence_after_ms = self.core.engine.cap_fence(answer.fence_after_ms);
         }
@@ -92,8 +91,8 @@ impl Driver {
         }
         let withdrawing = self.core.engine.is_withdrawing(&node);
         let beat = Release::Heartbeat(reply, answer, node, incarnation);
-        // Orders to end attempts, longer rights to run, and answers to a farewell wait for the commit of their reason.
-        // So does the renewal of a right that the log may still show as revoked.
+        // Termination requests, fence extensions and acknowledgments of a shutdown wait for the commit of their cause. So does
+        // the renewal of a right that the log may still show as revoked.
         if !withdrawing
             && matches!(&beat, Release::Heartbeat(_, answer, ..) if !parting && answer.end.is_empty() && !self.core.engine.is_extended(answer.fence_after_ms))
         {
@@ -152,7 +151,7 @@ impl Driver {
         });
     }
 
-    /// Returns a key under which nothing has been stored separately.
+    /// Returns an unused key for a separately stored payload or result.
     pub(super) fn next_body_key(&mut self) -> u128 {
         self.bodies_named += 1;
         (u128::from(self.parts.token.epoch.0) << 64) | u128::from(self.bodies_named)
@@ -174,7 +173,7 @@ impl Driver {
         self.acknowledge(reply, Ok(submitted));
     }
 
-    /// Returns the bytes that new tasks may still occupy. The log does not know yet what this turn has accepted.
+    /// Returns the bytes that new tasks may still occupy. The log's own figure does not include this turn's submissions yet.
     pub(crate) fn room(&self) -> u64 {
         self.room.unwrap_or_else(|| self.parts.log.room())
     }
@@ -188,8 +187,8 @@ impl Driver {
         decided
     }
 
-    /// Sends the answer to a request for a change as soon as the change has committed. If this node may have lost the leadership
-    /// by then, the answer is that the result is unknown.
+    /// Sends the response to a request for a change once the change has committed. If this node may have lost the leadership by
+    /// then, the response reports an unknown result.
     pub(crate) fn acknowledge<T: Send + 'static>(
         &mut self,
         reply: Reply<Result<T, ApiError>>,

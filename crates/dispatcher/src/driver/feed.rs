@@ -1,4 +1,4 @@
-//! The feed of changes: what a turn has brought goes in, and readers and followers get it after its commit.
+//! Serves the change feed: readers and followers receive the events of a turn after its commit.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use super::Driver;
 use crate::changes::Place;
 use crate::event::{Reply, not_leading};
 
-/// Number of changes in one answer. Making their words takes a few milliseconds, in which the leader does nothing else.
+/// Maximum number of changes in one response. Formatting them blocks the leader for a few milliseconds.
 const ANSWER_MAX: usize = 1_000;
 
 impl Driver {
-    /// Shows committed news, and answers those who wait for them.
+    /// Publishes committed events, and responds to the followers that wait for them.
     pub(super) fn publish_feed(&mut self, now: Now) {
         if let Some((place, woken)) = self.journal.show(now.at) {
             self.answer_followers(place, woken);
         }
     }
 
-    /// Answers followers whose patience is over.
+    /// Responds to the followers whose timeouts have expired.
     pub(super) fn expire_followers(&mut self, now: Now) {
         let (place, over) = self.journal.expire(now.at);
         self.answer_followers(place, over);
     }
 
-    /// Tells all followers that this term is over, so that they ask the next leader.
+    /// Notifies all followers that this term has ended, so that they retry with the next leader.
     pub(super) fn dismiss_followers(&mut self) {
         for reply in self.journal.close() {
             let _ = reply.send(Err(not_leading(&self.parts.node)));
@@ -38,7 +38,7 @@ impl Driver {
         if followers.is_empty() {
             return;
         }
-        // All of them have seen everything before this place.
+        // All of these followers have read everything before this position.
         let changes = self.changes(place);
         for reply in followers {
             let _ = reply.send(Ok(changes.clone())); // The caller may have given up.
@@ -72,7 +72,7 @@ impl Driver {
         let _ = reply.send(answer); // The caller may have given up.
     }
 
-    /// Puts the changes from a place on into words.
+    /// Formats the changes from a position onward.
     fn changes(&mut self, place: Place) -> Changes {
         let entries = self.journal.from(place).take(ANSWER_MAX);
         let changes: Vec<_> = entries

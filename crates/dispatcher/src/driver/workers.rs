@@ -46,7 +46,7 @@ impl Driver {
         }
     }
 
-    /// Takes a worker's request. Large results are stored first.
+    /// Handles a worker's request, after storing its large results.
     fn sync(&mut self, now: Now, mut sync: Box<WorkerSync>, reply: SyncReply) {
         let large =
             || sync.request.ends.iter().filter(|end| self.core.engine.needs_result_body(&sync.id, end));
@@ -54,7 +54,7 @@ impl Driver {
         if !can_store || large().next().is_none() {
             return self.open_sync(now, sync, reply);
         }
-        // A map, so that an end that occurs twice is stored once.
+        // A map, so that a duplicate outcome is stored once.
         let results: BTreeMap<_, _> =
             large().filter_map(|end| Some((end.attempt, Bytes::from(end.result.clone()?)))).collect();
         let mut writes = Vec::new();
@@ -65,7 +65,7 @@ impl Driver {
         self.body_batches += 1;
         self.spawn("a result write", async move {
             let written: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENCY).collect().await;
-            // The worker repeats the ends whose results could not be stored.
+            // The worker repeats the outcomes whose results could not be stored.
             for (attempt, written) in written {
                 match written {
                     Ok(body) => drop(sync.bodies.insert(attempt, body)),
@@ -92,7 +92,7 @@ impl Driver {
         }
     }
 
-    /// Responds to the workers that have news or have waited for long enough.
+    /// Responds to the workers that have updates or whose wait has expired.
     pub(super) fn respond_to_workers(&mut self, now: Now) {
         let due = self.core.engine.due_syncs(now);
         if due.is_empty() {
@@ -130,7 +130,7 @@ impl Driver {
         }
     }
 
-    /// Rejects the open requests of workers, which then turn to the next leader.
+    /// Rejects the open requests of workers, which then retry with the next leader.
     pub(super) fn dismiss_workers(&mut self) {
         let postponed = self.postponed.take().into_iter().map(|(_, reply)| reply);
         for reply in std::mem::take(&mut self.syncs).into_values().chain(postponed) {

@@ -16,8 +16,8 @@ impl Handle {
     /// Adds, changes, triggers or removes a schedule. Returns once the change is stored durably.
     ///
     /// # Errors
-    /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
-    /// It can safely be sent again with the same ids.
+    /// The command is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the command may have been
+    /// executed. It can safely be sent again with the same IDs.
     pub async fn schedule_order(&self, order: ScheduleOrder) -> Result<ScheduleDone, ApiError> {
         let bytes = match &order {
             ScheduleOrder::Add { spec, .. } => spec_bytes(&spec.task),
@@ -82,25 +82,25 @@ impl Handle {
         self.query(move |driver, now| Ok(driver.core.schedule_page(now, after.as_ref()))).await
     }
 
-    /// Carries out an operator's order, such as draining a node or setting a quota. Returns once the change is stored durably.
+    /// Executes an operator's command, such as draining a node or setting a quota. Returns once the change is stored durably.
     ///
     /// # Errors
-    /// The order is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have been carried out.
-    /// It can safely be sent again.
+    /// The command is invalid, or this node is not the leader. With [`ApiErrorKind::Unknown`], the command may have been
+    /// executed. It can safely be sent again.
     pub async fn operate(&self, order: OperateOrder) -> Result<OperateDone, ApiError> {
         self.change(move |driver, now| driver.core.operate(now, order)).await
     }
 
-    /// Gives up all attempts on a node that an operator has powered off. Returns once that is stored durably.
+    /// Abandons all attempts on a node that an operator has powered off. Returns once that is stored durably.
     ///
     /// # Errors
     /// The node is a member or sends heartbeats, or this node is not the leader. With [`ApiErrorKind::Unknown`], the attempts may
-    /// have been given up. The request can safely be sent again.
+    /// have been abandoned. The request can safely be sent again.
     pub async fn release_node(&self, node: NodeId) -> Result<NodeReleased, ApiError> {
         self.change(move |driver, now| driver.core.engine.release_node(now, &node)).await
     }
 
-    /// Compares the workload of a configuration with what exists, and checks whether it can be applied.
+    /// Compares the workload of a configuration with the current one, and checks whether it can be applied.
     ///
     /// # Errors
     /// The cluster's feature level is too low, or this node is not the leader.
@@ -108,12 +108,12 @@ impl Handle {
         self.query(move |driver, _| driver.core.examine_workload(&workload, driver.room())).await
     }
 
-    /// Brings the workload in line with a revision of the cluster's configuration. Returns what could not be done yet, one
-    /// line each, once everything else is stored durably. Repeating an order is safe, unless it reverts changes by hand.
+    /// Reconciles the workload with a revision of the cluster's configuration. Returns the changes that failed, one line each,
+    /// once all others are stored durably. Repeating the request is safe, unless it reverts manual changes.
     ///
     /// # Errors
-    /// The cluster's feature level is too low, or this node is not the leader. With [`ApiErrorKind::Unknown`], the order may have
-    /// been carried out.
+    /// The cluster's feature level is too low, or this node is not the leader. With [`ApiErrorKind::Unknown`], the request may
+    /// have been executed.
     pub async fn configure(&self, mut order: Configuration) -> Result<Vec<String>, ApiError> {
         loop {
             let next = order.clone();
@@ -123,12 +123,12 @@ impl Handle {
             if !more {
                 return Ok(problems);
             }
-            // The log knows from the first turn on that something is left to do.
+            // The first turn has recorded in the log that the reconciliation is incomplete.
             order.again = false;
         }
     }
 
-    /// Returns what operators have set (drained nodes, a pause, quotas) and the state of every known node.
+    /// Returns the operator settings (drains, the pause and quotas) and the state of every known node.
     ///
     /// # Errors
     /// This node is not the leader.

@@ -17,28 +17,28 @@ use crate::changes::{Entry, FeedEvent};
 use crate::core::Located;
 use crate::driver::{Class, Driver, Event};
 
-/// Time limit for an order that changes many tasks. It is carried out to its end even if its caller has given up.
+/// Time limit for a bulk request. A request that changes tasks runs to completion even if its caller has disconnected.
 const BULK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Upper bound on the time for which a caller can wait for a change of tasks.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Upper bound on the bytes of output in one answer.
+/// Upper bound on the bytes of output in one response.
 const OUTPUT_BYTES_MAX: u32 = 1024 * 1024;
 
 impl Handle {
-    /// Submits tasks. Returns an answer for each task, once the accepted tasks are stored durably.
+    /// Submits tasks. Returns a response for each task, once the accepted tasks are stored durably.
     ///
     /// # Errors
     /// With [`ApiErrorKind::NoLeader`] or [`ApiErrorKind::Full`], no task was queued. With [`ApiErrorKind::Unknown`], the tasks
-    /// may have been queued. To find out, submit the tasks again with the same ids; this never creates a second task.
+    /// may have been queued. To find out, submit the tasks again with the same IDs; this never creates a second task.
     pub async fn submit(&self, tasks: Vec<Submission>) -> Result<Vec<Submitted>, ApiError> {
         let (room, left) = self.reserve(share(&tasks), "queued").await?;
         let class = Class::Submit(tasks.len());
         self.ask(class, left, move |driver, now, reply| driver.submit(now, tasks, room, reply)).await
     }
 
-    /// Returns one task. `id` may be abbreviated as long as it fits only one task. A large payload is empty after the task has
+    /// Returns one task. `id` may be abbreviated as long as it matches only one task. A large payload is empty after the task has
     /// succeeded, except for a worker task.
     ///
     /// # Errors
@@ -119,11 +119,11 @@ impl Handle {
             .await
     }
 
-    /// Queues a task again that has finished without success.
+    /// Requeues a task that has finished unsuccessfully.
     ///
     /// # Errors
-    /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one of
-    /// the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
+    /// The task has not finished or has succeeded, the condition of a dependency is not met, the queue is full, or there is one
+    /// of the errors of [`show`](Self::show). With [`ApiErrorKind::Unknown`], the task may have been queued.
     pub async fn retry(&self, id: String) -> Result<TaskView, ApiError> {
         let permit = self.permit.clone();
         self.execute(Class::Change, Driver::reply, move |driver, now| {
@@ -133,8 +133,8 @@ impl Handle {
         .await
     }
 
-    /// Queues a task again that has finished without success, together with all tasks that were cancelled because they depend on
-    /// it. Returns the ids of these tasks, first that of the task itself.
+    /// Requeues a task that has finished unsuccessfully, together with all tasks that were cancelled because they depend on it.
+    /// Returns the IDs of these tasks, beginning with that of the task itself.
     ///
     /// # Errors
     /// There is nothing to queue, there are too many tasks, or there is one of the errors of [`retry`](Self::retry).
@@ -142,8 +142,8 @@ impl Handle {
         self.requeue(id, true, Unmet::Reject).await
     }
 
-    /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's id, followed by those of
-    /// the restored dependents if `with_dependents` is set.
+    /// Retries a task even if the conditions of its finished dependencies are not met. Returns the task's ID, followed by those
+    /// of the restored dependents if `with_dependents` is set.
     ///
     /// # Errors
     /// See [`retry_with_dependents`](Self::retry_with_dependents).
@@ -163,8 +163,8 @@ impl Handle {
         .await
     }
 
-    /// Waits until one of the tasks has changed since the given revision, or has finished. The wait ends after `patience`, and
-    /// after a minute at the latest. Returns the present state of the tasks.
+    /// Waits until one of the tasks has changed since the given revision, or has finished. The wait times out after `patience`,
+    /// which is capped at one minute. Returns the current state of the tasks.
     ///
     /// # Errors
     /// One of the tasks does not exist, too many callers are waiting, or this node is not the leader.
@@ -180,8 +180,8 @@ impl Handle {
         .await
     }
 
-    /// Returns the changes after the one with the id `after`, or the newest ones that are remembered. If there are none yet, waits
-    /// for the next one, but at most for `patience`, and a minute at the longest.
+    /// Returns the changes that follow the one with the ID `after`, or else those that are retained. If there are none yet, waits
+    /// for the next one for at most `patience`, which is capped at one minute.
     ///
     /// # Errors
     /// Too many callers are waiting, or this node is not the leader.
@@ -193,8 +193,8 @@ impl Handle {
         .await
     }
 
-    /// Adds the move of a virtual IP to the feed of changes. `words` is a sentence, and `at_ms` its Unix time in milliseconds. If the
-    /// dispatcher is overloaded, the move is left out.
+    /// Adds the move of a virtual IP to the change feed. `words` is the message, and `at_ms` its Unix time in milliseconds. If
+    /// the dispatcher is overloaded, the event is dropped.
     pub fn vip_moved(&self, at_ms: u64, node: NodeId, words: String) {
         let entry = Entry { at_ms, news: FeedEvent::Vip(node, words) };
         let _ = self.events.try_send(Event::new(Class::Any, move |driver, _| driver.journal.add([entry])));
@@ -204,7 +204,7 @@ impl Handle {
     ///
     /// # Errors
     /// The filter can match no task, more tasks match than expected, or this node is not the leader. With
-    /// [`ApiErrorKind::Unknown`], the order may have been carried out, in part or as a whole.
+    /// [`ApiErrorKind::Unknown`], the request may have been executed, partly or completely.
     pub async fn bulk(&self, order: BulkOrder) -> Result<BulkDone, ApiError> {
         self.run_bulk(order, Unmet::Reject, None).await
     }
@@ -230,10 +230,10 @@ impl Handle {
         .await
     }
 
-    /// Reads part of an attempt's output from the node on which the attempt ran. Attempt 0 stands for the newest.
+    /// Reads part of an attempt's output from the node on which the attempt ran. Attempt 0 selects the newest.
     ///
     /// # Errors
-    /// The attempt does not exist or has no output, or its node does not answer.
+    /// The attempt does not exist or has no output, or its node does not respond.
     pub async fn output(
         &self,
         id: String,
@@ -274,7 +274,7 @@ impl Handle {
     }
 }
 
-/// Returns the size of the submissions in KiB, as it counts towards [`SUBMISSIONS_KIB_MAX`](super::SUBMISSIONS_KIB_MAX).
+/// Returns the size of the submissions in KiB, as it counts toward [`SUBMISSIONS_KIB_MAX`](super::SUBMISSIONS_KIB_MAX).
 fn share(tasks: &[Submission]) -> u32 {
     kib(tasks.iter().map(|task| spec_bytes(&task.spec)).sum())
 }

@@ -33,7 +33,8 @@ impl Handle {
         request.kinds.sort_unstable();
         request.kinds.dedup();
         if let Some(relay) = &mut request.relay {
-            // The name reaches terminals and metrics. The kinds come from rows, so an invalid one must not fail the request.
+            // The name reaches terminals and metrics. The kinds come from outbox rows, so an invalid one must not fail the
+            // request.
             relay.outbox.retain(|c| !text::is_hidden(c));
             relay.kinds.retain(|kind| proto::operate::check_kind(kind).is_ok());
         }
@@ -62,7 +63,7 @@ impl Handle {
         };
         let (response, missing) = crate::bodies::read_sync(response, &self.log).await;
         for attempt in missing {
-            // If the channel is full, the next response finds the same.
+            // If the channel is full, the next response detects the missing payload again.
             let _ = self.reports.try_send(Event::new(Class::Any, move |driver, now| {
                 driver.core.engine.fail_unsendable(now, attempt, BodyFailure::Missing.to_string());
             }));

@@ -1,4 +1,4 @@
-//! Orders for all tasks that match a filter.
+//! Bulk requests for all tasks that match a filter.
 
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::task::{Condition, Dependency, Rules};
@@ -17,7 +17,7 @@ fn named(id: u64, name: &str, owner: &str) -> Submission {
     submission
 }
 
-/// Counts first, as people do, and then gives the order.
+/// Counts the matching tasks, as an operator would, and then executes the request.
 async fn carry_out(handle: &Handle, mut order: BulkOrder) -> BulkDone {
     let counted = handle.bulk(order.clone()).await.expect("counted");
     assert_eq!(counted.done, 0);
@@ -47,7 +47,7 @@ async fn an_order_is_for_those_that_match_and_for_no_more_than_expected() {
     let counts = handle.stats().await.expect("it leads").1;
     assert_eq!(counts, [(TaskState::Queued, 19), (TaskState::Running, 2)], "nothing was changed");
 
-    // Who gives up costs the others nothing.
+    // A caller that disconnects does not affect the others.
     let mut given_up = Box::pin(handle.bulk(cancel.clone()));
     assert!(futures::poll!(&mut given_up).is_pending());
     drop(given_up);
@@ -62,7 +62,7 @@ async fn an_order_is_for_those_that_match_and_for_no_more_than_expected() {
     }
     until(handle, &runners, other, is(TaskState::Running)).await;
 
-    // What was accepted after the count is left alone, and the next leader knows what was done.
+    // Tasks that were accepted after the count are unaffected, and the changes survive a leader change.
     let counted = handle.bulk(cancel.clone()).await.expect("counted");
     assert_eq!(counted.matched, 0);
     drop(term);
@@ -100,7 +100,7 @@ async fn a_retry_that_is_repeated_retries_nothing_twice() {
     assert_eq!(view.state, TaskState::Blocked, "it waits for the other one again");
     fail(&term.handle, 2).await;
 
-    // The answer was lost with the leader. The order comes again, and both have failed since.
+    // The response was lost with the leader. The request is repeated after both tasks have failed again.
     drop(term);
     let term = lead(&log, clock, 2, &runners).await;
     let again = term.handle.bulk(retry.clone()).await.expect("done");

@@ -1,4 +1,4 @@
-//! The feed of changes: what is told, to whom, and when.
+//! The change feed: its messages, their recipients and their timing.
 
 use proto::change::{Changes, Subject};
 use proto::operate::{OperateOrder, Said};
@@ -13,7 +13,7 @@ fn words(changes: &Changes) -> Vec<&str> {
     changes.changes.iter().map(|change| change.words.as_str()).collect()
 }
 
-/// Follows the feed until a change says `wanted`. Returns everything that was said, and the place behind it.
+/// Follows the feed until a message contains `wanted`. Returns all messages, and the position after them.
 async fn follow(handle: &Handle, mut after: String, wanted: &str) -> (Vec<String>, String) {
     let mut said = Vec::new();
     for _ in 0..100 {
@@ -74,7 +74,7 @@ async fn followers_are_woken_by_what_has_committed_and_see_no_arguments() {
     let all = handle.changes(None, SOON).await.expect("it leads");
     assert!(!format!("{all:?}").contains("hunter2"), "{all:?}");
 
-    // Many alike are one change, and operators' orders are changes, too.
+    // Many similar events are merged into one change, and operator commands are reported too.
     let many = (10..40).map(|id| exec(id, Some(&format!("scrub-v{id}")), &["true"])).collect();
     handle.submit(many).await.expect("accepted");
     let (_, after) = follow(handle, after, "scrub-v: 30 tasks were submitted").await;
@@ -119,7 +119,7 @@ async fn a_new_leader_begins_with_what_ended_last_and_says_that_it_is_another() 
     assert_eq!(told[1], "leader leads (epoch 2)");
     assert_eq!((changes.changes[1].what, changes.next.as_str()), (Subject::Leader, "2.2"));
 
-    // A node falls silent, comes back, and another one leaves.
+    // A node stops sending heartbeats, resumes them, and then leaves.
     for _ in 0..40 {
         runners[0].beat(&term.handle).await;
         runners[1].beat(&term.handle).await;
@@ -136,7 +136,7 @@ async fn a_new_leader_begins_with_what_ended_last_and_says_that_it_is_another() 
     term.members.send_replace(members_of(&runners[..1]));
     follow(&term.handle, after, "n2 left the cluster").await;
 
-    // Followers of a leader that stops are sent on.
+    // The followers of a leader that stops receive `NoLeader`.
     let end = term.handle.changes(None, SOON).await.expect("it leads").next;
     let mut waits = Box::pin(term.handle.changes(Some(end), Duration::from_secs(60)));
     assert!(futures::poll!(&mut waits).is_pending());

@@ -1,4 +1,4 @@
-//! The cluster's configuration: schedules and quotas follow its revisions, whoever leads and whenever a leader is lost.
+//! Schedules and quotas follow the revisions of the cluster's configuration, across leader failures at any point.
 
 use proto::config::{ConfigRevision, PlannedSchedule, Workload};
 use proto::operate::{OperateOrder, Quota};
@@ -12,7 +12,7 @@ fn spec(cron: &str) -> ScheduleSpec {
     ScheduleSpec::new(cron, TaskSpec::new("noop", vec![]))
 }
 
-/// Schedules with their cron expressions, and limits of running tasks by kind.
+/// Builds a workload from schedules with their cron expressions, and limits of running tasks by kind.
 fn workload(schedules: &[(&str, &str)], quotas: &[(&str, u32)]) -> Workload {
     let planned = |cron| PlannedSchedule { spec: spec(cron), paused: None };
     let quota = |running| Quota { running: Some(running), ..Quota::default() };
@@ -45,7 +45,7 @@ async fn schedules(handle: &Handle) -> Vec<ScheduleView> {
     handle.schedules(None).await.expect("listed").schedules
 }
 
-/// Names and cron expressions of all schedules, and the quotas.
+/// Formats the names and cron expressions of all schedules, and the quotas.
 async fn state(handle: &Handle) -> String {
     let mut all: Vec<_> =
         schedules(handle).await.iter().map(|view| format!("{} {}", view.name, view.spec.cron)).collect();
@@ -82,7 +82,7 @@ async fn what_came_with_the_configuration_follows_it_and_the_rest_stays() {
     assert_eq!(after.iter().map(|view| view.configured).collect::<Vec<_>>(), [true, false, true]);
     assert!(after[0].paused, "the configuration says nothing about that");
 
-    // What the file names becomes the file's.
+    // The configuration takes over the manually added items that it names.
     configure(handle, revision(3, workload(&[("by-hand", "@weekly")], &[("scrub", 9)]))).await;
     assert_eq!(state(handle).await, "by-hand @weekly, scrub 9");
     configure(handle, revision(4, Workload::default())).await;
@@ -106,7 +106,7 @@ async fn orders_by_hand_last_until_the_next_apply() {
     };
     manual(&term.handle).await;
     drop(term);
-    // A new leader has the same revision, and does not take the operators' orders back.
+    // A new leader has the same revision, and does not revert the manual changes.
     let term = lead(&log, clock, 2, &[]).await;
     let handle = &term.handle;
     configure(handle, revision(1, wanted.clone())).await;
@@ -121,7 +121,7 @@ async fn orders_by_hand_last_until_the_next_apply() {
     assert!(schedules(handle).await.iter().all(|view| !view.paused));
 }
 
-/// A leader is lost after each possible part of its changes has committed. The next one finishes, and nothing else is done twice.
+/// A leader fails after each possible prefix of its changes has committed. The next one finishes, without duplicating work.
 #[tokio::test(start_paused = true)]
 async fn the_next_leader_finishes_what_one_has_begun() {
     let names: Vec<_> = (0..20).map(|n| format!("schedule-{n:02}")).collect();
@@ -153,7 +153,7 @@ async fn the_next_leader_finishes_what_one_has_begun() {
             let found = between.iter().find(|found| found.name == view.name);
             assert!(found.is_none_or(|found| found.id == view.id), "{cut}: {} was added twice", view.name);
         }
-        // All of it is in line, so that nothing more is written.
+        // The workload is fully reconciled, so nothing more is written.
         let appends = log.state().appends;
         configure(handle, revision(2, second.clone())).await;
         configure(handle, Configuration { again: true, ..revision(2, second.clone()) }).await;
@@ -177,7 +177,7 @@ async fn a_workload_is_refused_before_it_is_committed() {
     log.state().room = 10;
     let full = term.handle.examine(workload(&[("a", "@daily")], &[])).await.expect("examined").refusals;
     assert!(full.concat().contains("budget is exhausted"), "{full:?}");
-    // What cannot be done is said, and tried again.
+    // A change that fails is reported, and retried later.
     let left = term
         .handle
         .configure(revision(1, workload(&[("a", "@daily")], &[("noop", 1)])))
@@ -225,7 +225,7 @@ async fn changes_by_hand_are_reverted_later_if_there_is_no_room_at_once() {
     log.state().room = 10;
     let order = Configuration { again: true, ..revision(1, wanted.clone()) };
     assert_eq!(term.handle.configure(order).await.expect("in part").len(), 1);
-    // Neither further attempts write anything, nor does the next leader forget what is left to do.
+    // Further attempts write nothing, and the next leader still finds the reconciliation incomplete.
     let appends = log.state().appends;
     assert_eq!(term.handle.configure(revision(1, wanted.clone())).await.expect("in part").len(), 1);
     assert_eq!(log.state().appends, appends);

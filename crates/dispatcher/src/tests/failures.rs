@@ -46,7 +46,7 @@ async fn a_hook_knows_what_failed_and_has_none_itself() {
         let why = handle.why(id.to_string()).await.expect("it exists").reason;
         assert!(why.contains(&format!("on-failure hook: task {} (running)", attempt.task)), "{why}");
         hooks.insert(attempt.task);
-        // It is retried, and then that is all.
+        // The hook is retried, and its final failure creates no further hook.
         for _ in 0..=2 {
             until(handle, &runners, attempt.task, is(TaskState::Running)).await;
             let (attempt, _) = started().pop_first().expect("it runs again");

@@ -31,20 +31,20 @@ pub(super) struct State {
     pub(super) refused: BTreeSet<AttemptId>,
     /// Every start that was accepted, in order.
     pub(super) started: Vec<AttemptId>,
-    /// Starts are accepted and never answered.
+    /// If true, starts are accepted but get no response.
     pub(super) mute: bool,
     pub(super) unreachable: bool,
     /// Starts with a larger payload never arrive.
     pub(super) payload_bytes_max: Option<usize>,
-    /// Its disk is full: it accepts starts, loses them, and does not know it yet.
+    /// If true, the disk is full and the runner has not detected it yet: it accepts starts and loses them.
     pub(super) full: bool,
-    /// The same, and it says so.
+    /// A fault that the runner reports, such as a full disk.
     pub(super) fault: Option<NodeFault>,
-    /// As whom commands may run; a node that says so runs the kind `exec`.
+    /// The users as which commands may run. If set, the node runs the kind `exec`.
     pub(super) users: Option<Vec<String>>,
-    /// What commands may ask for, with the reason where they may not.
+    /// The capabilities that commands may request, each with the reason if it is unavailable.
     pub(super) abilities: BTreeMap<String, String>,
-    /// Processes that it may not end.
+    /// Processes that the runner lacks permission to terminate.
     pub(super) left: BTreeMap<AttemptId, String>,
 }
 
@@ -52,7 +52,7 @@ fn report(attempt: AttemptId, left: &str) -> AttemptReport {
     AttemptReport { attempt, progress: Progress::default(), checkpoint: None, left: Some(left.to_owned()) }
 }
 
-/// Kind `noop` ends at once; everything else when the test says so.
+/// A runner on which `noop` attempts finish immediately, and all others when the test finishes them.
 #[derive(Clone, Debug)]
 pub(super) struct FakeRunner {
     pub(super) node: NodeId,
@@ -69,7 +69,7 @@ impl FakeRunner {
         Self { node, incarnation, slots, labels: BTreeMap::new(), state: Arc::default() }
     }
 
-    /// The same with a label.
+    /// Adds a label.
     pub(super) fn with(mut self, key: &str, value: &str) -> Self {
         self.labels.insert(key.to_owned(), value.to_owned());
         self
@@ -95,7 +95,7 @@ impl FakeRunner {
         }
     }
 
-    /// Ends an attempt.
+    /// Finishes an attempt.
     pub(super) fn end(&self, attempt: AttemptId, end: AttemptEnd) {
         let mut state = self.state();
         if state.running.remove(&attempt).is_some() {
@@ -116,7 +116,7 @@ impl FakeRunner {
         }
     }
 
-    /// Sends a heartbeat, and another once a new grant has come; whether they were answered.
+    /// Sends a heartbeat, and another if it returns a new grant. Returns true if they were acknowledged.
     pub(super) async fn beat(&self, leader: &Handle) -> bool {
         let held = self.state().grant;
         self.beat_once(leader).await && (self.state().grant == held || self.beat_once(leader).await)
@@ -153,7 +153,7 @@ impl FakeRunner {
         true
     }
 
-    /// Reports outcomes; how many the leader acknowledged.
+    /// Reports the spooled outcomes. Returns the number that the leader acknowledged.
     pub(super) async fn report(&self, leader: &Handle) -> usize {
         let outcomes: Vec<_> = self.state().spool.values().cloned().collect();
         if outcomes.is_empty() {

@@ -1,4 +1,4 @@
-//! What nodes cannot do, and what they stop, is not the task's fault.
+//! Faults and shutdowns of nodes are not charged to their tasks.
 
 use proto::AttemptId;
 use proto::runner::{NODE_STOPPED, NodeFault};
@@ -19,7 +19,7 @@ fn ends(view: &TaskView) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn a_node_with_a_full_disk_costs_no_task_anything() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
-    // Most free slots: it is chosen first, and always has room, since everything ends there at once.
+    // `n1` has the most free slots, so it is chosen first, and it always has room because its attempts fail immediately.
     let runners = [FakeRunner::new("n1", 9), FakeRunner::new("n2", 1)];
     let term = lead(&log, clock, 1, &runners).await;
     beat(&term.handle, &runners).await;
@@ -27,7 +27,7 @@ async fn a_node_with_a_full_disk_costs_no_task_anything() {
     let mut ids = Vec::new();
     for id in 1..=30 {
         let mut task = task(id, "noop");
-        // Nothing has run there, so that this holds nobody up either.
+        // No attempt has started on the node, so even the policy `Fail` does not stop a task.
         task.spec.on_lost = if id % 2 == 0 { LostPolicy::Fail } else { LostPolicy::Requeue };
         ids.push(submit(&term.handle, task).await);
     }
@@ -62,7 +62,7 @@ async fn a_task_waits_while_no_node_is_fit_and_ends_after_ten_that_were_not() {
     assert!(why.reason.contains("n1 cannot write below /d: No space left"), "{}", why.reason);
     assert!(why.remedy.is_some_and(|remedy| remedy.contains("on n1: free space")));
 
-    // Now it believes to be fit, and is not.
+    // Now the node reports no fault, although its disk is full.
     (runners[0].state().fault, runners[0].state().full) = (None, true);
     let began = tokio::time::Instant::now();
     let view = until(&term.handle, &runners, id, |view| view.state.is_final()).await;
@@ -70,7 +70,7 @@ async fn a_task_waits_while_no_node_is_fit_and_ends_after_ten_that_were_not() {
     let note = view.note.expect("it says why");
     assert!(note.starts_with("10 consecutive attempts") && note.contains("No space left"), "{note}");
     assert!(began.elapsed() > Duration::from_secs(60), "what costs nothing backs off");
-    // Asked for again, it has all its chances again.
+    // A manual retry resets the task's counters.
     runners[0].state().full = false;
     term.handle.retry(id.to_string()).await.expect("it can be");
     until(&term.handle, &runners, id, is(TaskState::Succeeded)).await;
@@ -105,7 +105,7 @@ async fn planned_stops_cost_nothing_until_there_are_too_many_in_a_row() {
     beat(&term.handle, &runners).await;
     let id = submit(&term.handle, task(1, "wait")).await;
     let mut stops = 0;
-    // The budget of losses follows: three more, and the one that is too many.
+    // After 16 free shutdowns, the limit for lost attempts applies: three more are retried, and the fourth is final.
     let view = loop {
         let view = until(&term.handle, &runners, id, |view| {
             view.state.is_final() || runners[0].state().running.len() == 1
@@ -130,7 +130,7 @@ fn command(id: u64, user: &str) -> Submission {
     let payload = ExecPayload {
         argv: vec!["id".to_owned()],
         user: Some(user.to_owned()),
-        // Too large for the log's segments: the leader has nothing but what it took out.
+        // The payload is stored separately, so the leader has only the requirements that it extracted from it.
         stdin: id.is_multiple_of(2).then(|| "x".repeat(200)),
         ..ExecPayload::default()
     };
@@ -161,7 +161,7 @@ async fn a_task_with_a_user_runs_where_that_is_allowed_and_fails_where_it_is_now
     assert!(note.contains("\"root\"") && note.contains("checked n1, n2 and n3"), "{note}");
     assert!(began.elapsed() < Duration::from_secs(10));
 
-    // The only node that could is away, and its task waits for it, also under the next leader.
+    // The only eligible node is absent, and the task waits for it, even under the next leader.
     drop(term);
     let others = &runners[..2];
     let term = lead(&log, clock, 2, &runners).await;
@@ -179,7 +179,7 @@ async fn a_task_with_a_user_runs_where_that_is_allowed_and_fails_where_it_is_now
     until(&term.handle, &runners, id, is(TaskState::Running)).await;
 }
 
-/// What a task started as another user, its node may not end, and the fence does not either.
+/// Neither the node nor its fence can terminate the processes that a task has started as another user.
 #[tokio::test(start_paused = true)]
 async fn processes_that_a_node_may_not_end_are_named_and_outlive_its_fence() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
@@ -199,7 +199,7 @@ async fn processes_that_a_node_may_not_end_are_named_and_outlive_its_fence() {
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     runners[0].state().unreachable = true;
-    // The next leader never hears of that node, and knows it from the log.
+    // The next leader has no contact with the node, and reads about the processes from the log.
     drop(term);
     let term = lead(&log, clock, 2, &runners).await;
     tokio::time::sleep(FENCE * 3).await;
@@ -234,7 +234,7 @@ async fn a_command_runs_where_its_node_can_do_what_it_asks_for() {
     let id = submit(&term.handle, asks(1, r#""memory_bytes": 9"#)).await;
     let view = until(&term.handle, &runners, id, |view| view.state == TaskState::Running).await;
     assert_eq!(view.attempts[0].node.as_str(), "n2", "{view:#?}");
-    // One node says no, the other one is of a release that does not know it.
+    // Neither node's release supports this capability.
     let id = submit(&term.handle, asks(2, r#""processes": 9"#)).await;
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -34,7 +34,7 @@ async fn running(
     (term, id)
 }
 
-/// Returns the time until a dead node's task is queued again while a leader crashes every 5 s. None if that takes over 100 s.
+/// Returns the time until a dead node's task is queued again while a leader crashes every 5 s, or `None` after 100 s.
 async fn fence_under_crashing_leaders(failpoints: Failpoints) -> Option<Duration> {
     let (log, clock, runners) = (MemoryLog::new(), TokioClock::start(), [FakeRunner::new("n1", 1)]);
     let (_, id) = running(&log, clock, &runners, task(1, "wait")).await;

@@ -1,4 +1,4 @@
-//! A log in memory whose commits can be held back.
+//! An in-memory log whose commits can be delayed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,18 +24,18 @@ pub(super) struct State {
     pub(super) bodies: BTreeMap<u128, Bytes>,
     waiting: VecDeque<(Vec<Change>, Done)>,
     hold: bool,
-    /// How often something was appended.
+    /// Number of appends.
     pub(super) appends: usize,
     /// How often the dispatcher has measured the log, which includes reading its reserve.
     pub(super) measurements: usize,
-    /// Nothing is taken.
+    /// If true, all appends are rejected.
     pub(super) busy: bool,
     pub(super) room: u64,
     /// Reads of bodies never complete.
     pub(super) stalls_reads: bool,
 }
 
-/// Shared by every term of a test.
+/// An in-memory log that all terms of a test share.
 #[derive(Clone, Debug)]
 pub(super) struct MemoryLog {
     state: Arc<Mutex<State>>,
@@ -49,13 +49,13 @@ struct Name {
     crc: u32,
 }
 
-/// The log's own type is opaque, so it is made the way a replay makes it.
+/// Builds a `BodyRef` by deserialization, as a replay does, because the type is opaque.
 fn body_ref(key: u128, bytes: usize) -> BodyRef {
     let name = Name { name: "test".to_owned(), bytes: bytes as u64, crc: key as u32 };
     rmp_serde::from_slice(&rmp_serde::to_vec_named(&name).expect("encodes")).expect("the same fields")
 }
 
-/// Which body is meant: the test hides the key's low bits where the log keeps its checksum.
+/// Returns the low bits of a body's key, which this log stores in place of the checksum.
 fn key_of(body: &BodyRef) -> u32 {
     let text = format!("{body:?}");
     let crc = text.split("crc: ").nth(1).expect("printed").split(' ').next().expect("printed");
@@ -72,7 +72,7 @@ impl MemoryLog {
         self.state.lock().expect("no test panics while it holds this")
     }
 
-    /// From now on nothing commits, or everything does again.
+    /// Suspends all commits, or resumes them.
     pub(super) fn hold(&self, hold: bool) {
         let mut state = self.state();
         state.hold = hold;
@@ -99,7 +99,7 @@ impl MemoryLog {
         all
     }
 
-    /// The log ends: what waits is lost.
+    /// Fails the log, and discards the pending appends.
     pub(super) fn fail(&self) {
         self.state().waiting.clear();
         self.failure.send_replace(Some(Failure::Deposed));
@@ -197,7 +197,7 @@ impl Storage for MemoryLog {
     }
 }
 
-/// A lease that a test grants and takes away.
+/// A lease that a test grants and revokes.
 #[derive(Debug)]
 pub(super) struct TestLease(pub(super) std::sync::atomic::AtomicBool);
 

@@ -1,4 +1,4 @@
-//! The whole dispatcher over a log in memory and runners behind real tarpc channels, under paused time.
+//! Tests of the whole dispatcher, with an in-memory log, runners behind real tarpc channels, and paused time.
 
 mod archive;
 mod batching;
@@ -134,7 +134,7 @@ async fn submit(handle: &Handle, task: Submission) -> TaskId {
     id
 }
 
-/// Polls for a condition, driving the runners; the time it may take is paused and costs nothing.
+/// Polls for a condition while driving the runners. Time is paused, so the wait takes no real time.
 async fn until(
     handle: &Handle,
     runners: &[FakeRunner],
@@ -222,7 +222,7 @@ async fn a_new_leader_reattaches_and_never_restarts() {
     }
     drop(term); // Killed: nothing is flushed or told.
 
-    // One ends while nobody leads, one goes on.
+    // One attempt finishes while there is no leader, and the other continues.
     let ended = *runners[0].state().started.first().expect("most free slots first: one on each");
     runners[0].end(ended, AttemptEnd::Exited { code: 0 });
     let term = lead(&log, clock, 2, &runners).await;
@@ -287,7 +287,7 @@ async fn a_lost_node_is_fenced_before_its_task_runs_elsewhere() {
     assert!(last_answered.elapsed() < FENCE + Duration::from_secs(2), "{:?}", last_answered.elapsed());
     assert_eq!(view.attempts[1].node, runners[1].node);
 
-    // It comes back and still lists the attempt: it is told to end it, and the new one goes on.
+    // The node returns and still lists the attempt. The leader has it terminate that attempt, and the new one continues.
     runners[0].state().unreachable = false;
     term.members.send_replace(members_of(&runners));
     until(&term.handle, &runners, id, |_| runners[0].state().running.is_empty()).await;
@@ -506,7 +506,7 @@ async fn watching_wakes_on_news_and_outputs_come_from_the_node() {
     let chunk = term.handle.output(id.to_string(), 0, 0, 10).await.expect("it runs");
     assert_eq!((chunk.bytes.as_slice(), chunk.complete), (b"hello".as_slice(), true));
 
-    // Who is not interested before the end is not answered before it.
+    // A watcher that waits only for the final state receives no earlier response.
     let mut end = Box::pin(term.handle.watch(vec![(id, u64::MAX)], Duration::from_secs(60)));
     assert!(futures::poll!(&mut end).is_pending());
     assert_eq!(term.handle.cancel(id.to_string()).await.map(|view| view.state), Ok(TaskState::Cancelling));
@@ -591,7 +591,7 @@ async fn a_late_success_does_not_cut_short_the_attempt_that_runs_now() {
     term.members.send_replace(members_of(alive));
     until(&term.handle, alive, id, |_| alive[0].state().running.len() == 1).await;
 
-    // The first attempt had succeeded all along; its node comes back and says so.
+    // The first attempt had succeeded, which its node reports when it returns.
     let first = runners[0].state().started[0];
     runners[0].end(first, AttemptEnd::Exited { code: 0 });
     runners[0].state().unreachable = false;
@@ -602,7 +602,7 @@ async fn a_late_success_does_not_cut_short_the_attempt_that_runs_now() {
     until(&term.handle, &runners, id, |_| runners[0].state().spool.is_empty()).await;
     assert_eq!(alive[0].state().running.len(), 1, "nobody ends it half-way");
 
-    // However that one ends, a success that was acknowledged is never run again.
+    // Regardless of the second attempt's outcome, a task whose success was acknowledged never runs again.
     let second = alive[0].state().started[0];
     alive[0].end(second, AttemptEnd::Exited { code: 1 });
     let view = until(&term.handle, &runners, id, is(TaskState::Succeeded)).await;

@@ -1,4 +1,4 @@
-//! What operators set: drained nodes, a pause, quotas; and where tasks would rather run.
+//! Operator settings (drains, the pause and quotas), and placement preferences.
 
 use proto::operate::{NodeState, OperateOrder, Operations, Quota, Said};
 use proto::placing::{Placing, Term};
@@ -47,7 +47,7 @@ async fn beat(handle: &Handle, runners: &[FakeRunner]) {
     }
 }
 
-/// Where the newest attempt is.
+/// Returns the node of the newest attempt.
 fn node_of(view: &TaskView) -> &str {
     view.attempts.last().expect("there is one").node.as_str()
 }
@@ -93,12 +93,12 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
         "{reason}"
     );
     assert_eq!(remedy.as_deref(), Some("taskd node undrain n1"));
-    // One ends by itself before the deadline, and succeeds.
+    // One attempt succeeds before the deadline.
     let first = runners[0].state().started[0];
     runners[0].end(first, AttemptEnd::Exited { code: 0 });
     until(&term.handle, &runners, ids[0], is(TaskState::Succeeded)).await;
 
-    // The leader that was told is gone; the next one knows.
+    // The drain survives a leader change.
     drop(term);
     let began = tokio::time::Instant::now();
     let term = lead(&log, clock, 2, &runners).await;
@@ -113,7 +113,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     let now = term.handle.operations().await.expect("it leads");
     assert_eq!(state_of(&now, "n1"), NodeState::Drained);
 
-    // With nobody else, it waits and says for what.
+    // Without another eligible node, a task waits and explains why.
     operate(&term.handle, drain("n2", None)).await;
     let waits = submit(&term.handle, task(5, "noop")).await;
     beat(&term.handle, &runners).await;
@@ -129,7 +129,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     assert!(!term.handle.operate(undrain("n1")).await.expect("it is carried out").changed);
     let view = until(&term.handle, &runners, waits, is(TaskState::Succeeded)).await;
     assert_eq!(node_of(&view), "n1");
-    // Drained again, and undrained, in a row: the newest record holds.
+    // After a drain and an undrain in quick succession, the newest record applies.
     operate(&term.handle, drain("n1", Some(0))).await;
     operate(&term.handle, undrain("n1")).await;
     drop(term);
@@ -140,7 +140,7 @@ async fn a_drained_node_gets_nothing_and_what_runs_there_moves_at_the_deadline_a
     assert_eq!(drained, ["n2"]);
 }
 
-/// A start that has not left yet comes back and goes elsewhere, and costs nothing.
+/// An unsent start is reassigned to another node, without consuming a retry.
 #[tokio::test(start_paused = true)]
 async fn what_was_assigned_and_not_sent_is_taken_back_from_a_drained_node() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
@@ -151,7 +151,7 @@ async fn what_was_assigned_and_not_sent_is_taken_back_from_a_drained_node() {
     let mut submission = Box::pin(term.handle.submit(vec![task(1, "wait")]));
     let early = tokio::time::timeout(Duration::from_millis(500), &mut submission).await;
     assert!(early.is_err(), "{early:?}");
-    // Its assignment to n1, which has more room, waits for the commit; so does this.
+    // The assignment to n1, which has more room, waits for the commit, and so does the drain.
     let mut drained = Box::pin(term.handle.operate(drain("n1", None)));
     let early = tokio::time::timeout(Duration::from_millis(500), &mut drained).await;
     assert!(early.is_err(), "{early:?}");
@@ -212,7 +212,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     let quota = Quota { running: Some(2), ..Quota::default() };
     let set = |quota| OperateOrder::SetQuota { kind: "wait".into(), quota };
     operate(&term.handle, set(quota)).await;
-    // What is not given stays.
+    // Limits that the command omits are unchanged.
     let now = operate(&term.handle, set(Quota { queued: Some(3), ..Quota::default() })).await;
     assert_eq!(now.quotas[0].quota, Quota { running: Some(2), queued: Some(3), ..Quota::default() });
     let mut ids = Vec::new();
@@ -236,7 +236,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     assert_eq!(error.kind, ApiErrorKind::Full);
     let words = ["3 tasks of kind \"wait\" are waiting (limit 3)", "taskd quota set wait --queued N"];
     assert!(words.iter().all(|word| error.message.contains(word)), "{error}");
-    // Others are not concerned, and are not held up.
+    // Other kinds are neither rejected nor delayed.
     let other = submit(&term.handle, task(7, "noop")).await;
     until(&term.handle, &runners, other, is(TaskState::Succeeded)).await;
     let (reason, remedy) = why(&term.handle, ids[2]).await;
@@ -245,7 +245,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     let view = term.handle.operations().await.expect("it leads").quotas.remove(0);
     assert_eq!((view.running, view.queued), (2, 3));
 
-    // The next leader counts the same.
+    // The next leader computes the same usage.
     drop(term);
     let term = lead(&log, clock, 2, &runners).await;
     beat(&term.handle, &runners).await;
@@ -256,7 +256,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     until(&term.handle, &runners, ids[3], is(TaskState::Running)).await;
     let running = |runner: &FakeRunner| runner.state().running.len();
     assert_eq!(runners.iter().map(running).sum::<usize>(), 2);
-    // More may run at once when the quota grows, also those that are parked.
+    // Raising the quota lets more tasks run concurrently, including parked ones.
     operate(&term.handle, set(Quota { running: Some(3), ..Quota::default() })).await;
     until(&term.handle, &runners, ids[4], is(TaskState::Running)).await;
 
@@ -275,7 +275,7 @@ async fn quotas_limit_what_runs_and_refuse_what_may_not_wait_and_say_so() {
     assert!(reason.contains("every eligible node is running 2 tasks of kind \"wait\""), "{reason}");
     assert_eq!(remedy.as_deref(), Some("taskd quota set wait --per-node N"));
 
-    // Bytes.
+    // A limit on payload bytes.
     operate(&term.handle, set(Quota { bytes: Some(40), ..Quota::default() })).await;
     let mut large = task(21, "wait");
     large.spec.payload = vec![7; 30];
@@ -310,7 +310,7 @@ async fn tasks_run_where_they_have_to_and_where_they_would_rather() {
         (require(&["!disk"]), "n1"),
         (prefer(&["zone=c"]), "n3"),
         (prefer(&["zone!=a", "disk=ssd", "zone=c"]), "n3"),
-        // Nobody meets it, so that it runs where there is most room.
+        // No node meets the preference, so the task runs on the node with the most room.
         (prefer(&["zone=x"]), "n1"),
     ];
     for (id, (placing, node)) in (1..).zip(rows) {
@@ -338,7 +338,7 @@ async fn tasks_run_where_they_have_to_and_where_they_would_rather() {
     }
 }
 
-/// Small tasks keep coming; one that needs many slots gets them all the same, and takes them all.
+/// Despite a stream of small tasks, a task that needs many slots eventually gets and occupies all of them.
 #[tokio::test(start_paused = true)]
 async fn a_task_that_takes_many_slots_is_not_starved() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());

@@ -24,7 +24,7 @@ async fn forbid_counts_triggered_and_retried_runs_under_every_leader() {
     }
     at(&clock, handle, &runners, 125).await;
 
-    // A trigger starts whatever else runs. A tick and retries do not.
+    // A triggered run starts regardless of other runs. Ticks and retries do not.
     let triggered = [1, 2].map(|id| task(id, "wait").id);
     for id in triggered {
         order(handle, trigger(id)).await.expect("triggered");

@@ -36,7 +36,8 @@ impl Scene {
         self.reaches(id, if code == 0 { TaskState::Succeeded } else { TaskState::Failed }).await;
     }
 
-    /// Submits three steps, of which the first fails. Their ids descend, so that only their submission orders them.
+    /// Submits three steps, of which the first fails. Their IDs descend, so that only the order of submission sorts them
+    /// correctly.
     async fn failed_pipeline(&self) -> [TaskId; 3] {
         let verify = self.submit(3, "verify", Rules::default()).await;
         let delete = self.submit(2, "delete", after(verify, Condition::Success)).await;
@@ -150,7 +151,7 @@ async fn a_step_for_failures_is_not_retried_after_a_success() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pending_step_for_failures_follows_the_result_of_a_retry() {
-    // The retry ends before or after the step's delay.
+    // The retry finishes before or after the step's delay.
     for (slow, code, expected) in
         [(false, 0, TaskState::Cancelled), (true, 0, TaskState::Cancelled), (true, 1, TaskState::Running)]
     {

@@ -1,4 +1,4 @@
-//! A task that reuses an expired id runs, whatever its node has retained under that id.
+//! A task that reuses an expired ID runs, regardless of what its node has retained under that ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::fake::FakeRunner;
 use super::memory::MemoryLog;
 use super::{is, lead, lead_with, submit, task, until};
 
-/// Returns the success of an earlier task with the id of `task(1, _)`.
+/// Returns the success of an earlier task with the ID of `task(1, _)`.
 fn earlier(number: u32) -> Outcome {
     Outcome {
         attempt: attempt_id(task(1, "wait").id, number),
@@ -35,7 +35,7 @@ fn earlier(number: u32) -> Outcome {
 async fn a_runner_of_an_old_release_is_probed_and_its_refusals_cost_no_retry() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
     let runners = [FakeRunner::new("n1", 1)];
-    // With a clock that is ahead, so that only the probe can tell.
+    // The outcome's clock is ahead, so only the probe can detect the reuse.
     let ahead = Outcome { ended_ms: u64::MAX, ..earlier(1) };
     runners[0].state().acknowledged.insert(ahead.attempt, ahead);
     runners[0].state().refused.insert(earlier(2).attempt);

@@ -1,4 +1,4 @@
-//! Schedules: every tick is one task, whoever leads and whatever the clock does.
+//! Schedules: every tick creates one task, across leader changes and clock jumps.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicI64;
@@ -18,7 +18,7 @@ pub(crate) fn name() -> ScheduleName {
     "nightly".parse().expect("valid")
 }
 
-/// At every full minute.
+/// Returns a schedule that ticks at every full minute.
 pub(super) fn minutely(kind: &str) -> ScheduleSpec {
     ScheduleSpec::new("* * * * *", TaskSpec::new(kind, vec![]))
 }
@@ -35,7 +35,7 @@ pub(super) async fn added(handle: &Handle, spec: ScheduleSpec) {
     assert!(order(handle, add(spec, false)).await.expect("added").changed);
 }
 
-/// The tasks of ticks, by when those were, in seconds.
+/// Returns the tasks of ticks by the time of their tick, in seconds.
 pub(super) async fn ticks(handle: &Handle) -> BTreeMap<u64, TaskView> {
     let page = handle.list(ListFilter::default()).await.expect("listed");
     let of_ticks =
@@ -58,7 +58,7 @@ pub(super) async fn shown(handle: &Handle) -> ScheduleView {
     handle.schedule(name()).await.expect("there is one")
 }
 
-/// Until the wall clock stands there.
+/// Drives the runners until the wall clock reaches `second`.
 pub(super) async fn at(clock: &dyn Clock, handle: &Handle, runners: &[FakeRunner], second: u64) {
     while clock.wall().0 < second * 1_000 {
         for runner in runners.iter().filter(|runner| !runner.state().unreachable) {
@@ -87,7 +87,7 @@ async fn every_tick_is_one_task_under_every_leader() {
         let before = term.take().expect("one leads");
         at(&clock, &before.handle, &runners, epoch * 6).await;
         if epoch % 2 == 0 {
-            // What it decides from here on is lost with it.
+            // The leader's further decisions are lost with it.
             log.hold(true);
             tokio::time::sleep(Duration::from_secs(2)).await;
             log.fail();
@@ -183,11 +183,11 @@ async fn the_wall_clock_jumps_and_no_tick_comes_twice() {
     assert_eq!(trouble, None, "it is not ahead by much");
     at(&clock, &term.handle, &runners, 190).await;
     assert_eq!(seconds(&term.handle).await, [60, 120, 180]);
-    // Ten minutes that nobody saw are ten that were missed.
+    // A forward jump of ten minutes counts as ten missed ticks.
     clock.1.fetch_add(600_000, Ordering::Relaxed);
     at(&clock, &term.handle, &runners, 795).await;
     assert_eq!(seconds(&term.handle).await, [60, 120, 180, 720, 780]);
-    // It was wrong: what was decided stays so, and it is said.
+    // The clock is corrected. Handled ticks stay handled, and the schedule reports the problem.
     clock.1.fetch_sub(600_000, Ordering::Relaxed);
     at(&clock, &term.handle, &runners, 330).await;
     assert_eq!(seconds(&term.handle).await.len(), 5);
@@ -197,7 +197,7 @@ async fn the_wall_clock_jumps_and_no_tick_comes_twice() {
     let expected = SchedulesAhead { first: name(), count: 1, until_ms: 780_000 };
     assert_eq!(ahead(&term).await, Some(expected));
 
-    // Resumed, its ticks come at their times, under the next leader too. Those that ran too early do not run again.
+    // Once resumed, the schedule ticks on time, even under the next leader. Ticks that ran too early do not run again.
     let resumed = order(&term.handle, ScheduleOrder::Resume(name())).await.expect("resumed");
     assert_eq!((resumed.changed, resumed.schedule.next_ms[0], ahead(&term).await), (true, 360_000, None));
     assert!(!order(&term.handle, ScheduleOrder::Resume(name())).await.expect("it goes on").changed);
@@ -211,7 +211,8 @@ async fn the_wall_clock_jumps_and_no_tick_comes_twice() {
     assert_eq!(seconds(&term.handle).await, [60, 120, 180, 360, 420, 480, 540, 600, 660, 840]);
 }
 
-/// Clocks skip the hour from three, so that both ticks come at four. The leader that makes their tasks is lost with them.
+/// Daylight saving time skips the hour from 03:00, so both ticks occur at 04:00. The leader that creates their tasks fails before
+/// they commit.
 #[tokio::test(start_paused = true)]
 async fn ticks_of_one_instant_are_a_task_each_under_every_leader() {
     // 2027-03-28, in Vilnius.
@@ -275,7 +276,7 @@ async fn ticks_overlap_or_are_skipped_or_take_over() {
                 assert_eq!(seconds(handle).await, [60, 240]);
             }
             Overlap::Replace => {
-                // What becomes of it cannot be known for a while.
+                // The outcome of the running attempt is unknown for a while.
                 at(&clock, handle, &runners, 118).await;
                 runners[0].state().unreachable = true;
                 at(&clock, handle, &runners, 122).await;
@@ -288,7 +289,7 @@ async fn ticks_overlap_or_are_skipped_or_take_over() {
     }
 }
 
-/// Several ticks come while the one that runs does not end: none of them begins beside it.
+/// Several ticks occur while the running task cannot be terminated, and none of them starts alongside it.
 #[tokio::test(start_paused = true)]
 async fn whoever_takes_over_waits_for_all_that_may_run() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
@@ -328,7 +329,7 @@ async fn orders_may_be_repeated_and_pauses_are_no_misfires() {
     at(&clock, &term.handle, &runners, 70).await;
     assert!(order(&term.handle, ScheduleOrder::Pause(name())).await.expect("paused").changed);
     assert!(!order(&term.handle, ScheduleOrder::Pause(name())).await.expect("it is").changed);
-    // A paused schedule can be triggered, once for each time that it is wanted.
+    // A paused schedule can be triggered, once for each distinct task ID.
     let task = TaskId::from_u128(5 << 96);
     for first in [true, false] {
         let done =
@@ -351,7 +352,7 @@ async fn orders_may_be_repeated_and_pauses_are_no_misfires() {
     assert!(order(&term.handle, add(other, true)).await.expect("replaced").changed);
     at(&clock, &term.handle, &runners, 370).await;
     assert_eq!(seconds(&term.handle).await, [60, 240, 360]);
-    // Another of that name has tasks of its own, and none of this one's.
+    // A new schedule with the same name has its own tasks, and none of its predecessor's.
     order(&term.handle, ScheduleOrder::Remove(name())).await.expect("removed");
     assert_eq!(term.handle.schedule(name()).await.map_err(|error| error.kind), Err(ApiErrorKind::NotFound));
     let again = ScheduleOrder::Add {
@@ -428,7 +429,7 @@ async fn what_cannot_be_is_refused_and_what_has_no_room_comes_later() {
     assert_eq!(shown(&term.handle).await.trouble, None);
 }
 
-/// The tick between was cancelled by a person before it began: what it waited for may still run.
+/// The intermediate tick was cancelled manually before it started, so the task that it waited for may still be running.
 #[tokio::test(start_paused = true)]
 async fn a_replacing_tick_waits_also_for_what_a_cancelled_one_waited_for() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());
@@ -467,7 +468,7 @@ async fn ticks_without_success_count_for_the_alert() {
         let gauges = term.handle.gauges(Duration::from_secs(1)).await.expect("it leads");
         gauges.since_success.first().map(|(name, ticks)| (name.clone().expect("it has a name"), *ticks))
     };
-    // Its task does not end, and the ticks after it are skipped.
+    // The first task never finishes, so the following ticks are skipped.
     added(&term.handle, ScheduleSpec { overlap: Overlap::Forbid, ..minutely("wait") }).await;
     for (second, ticks) in [(70, 0), (130, 1), (190, 2)] {
         at(&clock, &term.handle, &runners, second).await;

@@ -1,5 +1,5 @@
-//! A recovery cancelled or dropped, and a stop dropped, at every await point: the data session is closed or abandoned,
-//! never forgotten, and what the log says stays true for whoever recovers next.
+//! Cancels or drops a recovery, and drops a stop, at every await point. The data session must be closed or abandoned, never
+//! leaked, and the log must remain valid for the next recovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use super::zookeeper::{SOON, claim, coord_options, options};
 use super::{members_of, submit, task};
 use crate::{Dispatcher, Dispatching, Options, RecoverFailure, Recovering};
 
-/// Long enough to tell what was closed from what expired.
+/// A session timeout that is long enough to distinguish a closed session from an expired one.
 const LONG: Duration = Duration::from_secs(10);
-/// Where it makes no difference: a close that was dropped may not have said goodbye.
+/// A session timeout for cases in which a session may expire, because a dropped close may not have reached the server.
 const SHORT: Duration = Duration::from_secs(2);
-/// What is closed is gone long before the one, and what is left to expire soon after the other.
+/// The wait for sessions to disappear: shorter than `LONG`, and long enough for `SHORT` to expire.
 const CLOSED: Duration = Duration::from_secs(8);
 const STOP: Duration = Duration::from_secs(4);
 
@@ -33,9 +33,9 @@ struct Ground {
     layout: Layout,
     runners: [FakeRunner; 1],
     keeper: Keeper,
-    /// Of the data sessions.
+    /// The timeout of the data sessions.
     session_timeout: Duration,
-    /// Of every dispatcher that there was.
+    /// The client runtimes of all dispatchers so far.
     runtimes: Vec<Arc<ClientRuntime>>,
 }
 
@@ -84,8 +84,8 @@ impl Ground {
         recovering.recover(CancellationToken::new()).await.expect("recovers")
     }
 
-    /// No session is forgotten: whatever the keeper has, but for the control session, a client keeps alive; and the other
-    /// way round. Nothing owns an ephemeral.
+    /// Checks that no session has leaked: apart from the control session, the keeper's sessions are exactly those that clients
+    /// keep alive. No session owns an ephemeral node.
     async fn none_is_forgotten(&self, when: &str) {
         until(&format!("the keeper and the clients agree: {when}"), CLOSED, async || {
             let abandoned = self.runtimes.iter().map(|runtime| runtime.live()).sum::<usize>();
@@ -95,7 +95,7 @@ impl Ground {
         .await;
     }
 
-    /// The next term finds what was committed, and ends in order.
+    /// Checks that the next term finds the committed task, and stops gracefully.
     async fn next(&mut self, when: &str) {
         let next = self.recovered().await;
         let page = next.handle().list(ListFilter::default()).await.expect("it dispatches");
@@ -154,7 +154,7 @@ async fn interrupt_recoveries(cancels: bool) -> usize {
                     assert!(matches!(failure, RecoverFailure::Cancelled), "{when}: {failure}");
                     cancelled += 1;
                 }
-                // A session that had not come yet is closed when it comes; another is abandoned, as documented.
+                // A session that is still connecting is closed once it connects; any other is abandoned, as documented.
                 None => {}
             }
             ground.none_is_forgotten(&when).await;
@@ -183,7 +183,7 @@ async fn a_stop_dropped_at_every_await_point_leaves_a_log_that_can_be_recovered(
             let dispatching = ground.recovered().await;
             let mut failed = dispatching.handle().failed();
             let stopped = drop_at(point, moment, dispatching.drain().stop(STOP)).await;
-            // The loop is gone, whatever became of its stop.
+            // The loop has exited, whether or not the stop completed.
             let gone = async { while failed.changed().await.is_ok() {} };
             assert!(tokio::time::timeout(SOON, gone).await.is_ok(), "{when}: the loop goes on");
             if let Some(stopped) = &stopped {

@@ -1,4 +1,4 @@
-//! What tasks wait for: their time, other tasks, locks and limits.
+//! The start conditions of tasks: start times, dependencies, locks and limits.
 
 use proto::task::{Condition, Dependency, Limit, Rules};
 
@@ -18,7 +18,7 @@ fn under(key: &str, max: u32) -> Rules {
     Rules { limits: vec![Limit { key: key.to_owned(), max }], ..Rules::default() }
 }
 
-/// Ends what runs of a task.
+/// Finishes the running attempts of a task.
 pub(super) fn end(runners: &[FakeRunner], id: TaskId, end: &AttemptEnd) {
     for runner in runners {
         let running: Vec<_> = runner.state().running.keys().copied().filter(|it| it.task == id).collect();
@@ -74,7 +74,7 @@ async fn a_graph_runs_in_order_and_what_cannot_be_is_cancelled_and_says_why() {
     assert!(said.contains(&format!("until task {} succeeds (currently running)", id(1))), "{said}");
     assert_eq!(runners[0].state().started.len(), 1, "the others wait");
 
-    // A leader that comes to power meanwhile knows what is left to wait for.
+    // A new leader recovers the remaining dependencies.
     drop(term);
     end(&runners, id(1), &GOOD);
     let term = lead(&log, clock, 2, &runners).await;
@@ -89,7 +89,7 @@ async fn a_graph_runs_in_order_and_what_cannot_be_is_cancelled_and_says_why() {
         let said = why(&term.handle, id(cancelled)).await;
         assert!(said.contains(&format!("dependency {} {state}", id(because))), "{said}");
     }
-    // What has ended before counts at once, either way.
+    // A dependency that has already finished is evaluated immediately, whether or not its condition is met.
     submit(&term.handle, with(7, "noop", after(id(2), Condition::Failure))).await;
     until(&term.handle, &runners, id(7), is(TaskState::Succeeded)).await;
     submit(&term.handle, with(8, "noop", after(id(2), Condition::Success))).await;
@@ -119,7 +119,7 @@ async fn locks_and_limits_hold_until_nothing_runs_any_more_and_do_not_hold_up_ot
     let said = why(&term.handle, second).await;
     assert!(said.contains(&format!("lock \"disk\" is held by task {first}")), "{said}");
 
-    // Its node is gone: the lock is not, whatever its policy, before its right to run has ended.
+    // The holder's node is lost, but regardless of the policy, the lock is held until the right to run has expired.
     let at = usize::from(runners[1].state().running.keys().any(|attempt| attempt.task == first));
     let gone = runners[at].clone();
     gone.state().unreachable = true;
@@ -133,7 +133,7 @@ async fn locks_and_limits_hold_until_nothing_runs_any_more_and_do_not_hold_up_ot
     end(left, first, &GOOD);
     until(&term.handle, left, second, is(TaskState::Succeeded)).await;
 
-    // A limit lets as many run as it says.
+    // A limit allows exactly its maximum of concurrent tasks.
     let ids: Vec<TaskId> = (10..15).map(|n| TaskId::from_u128(n << 96)).collect();
     let tasks = (10..15).map(|n| with(n, "wait", under("pool", 2))).collect();
     assert!(term.handle.submit(tasks).await.is_ok());
@@ -198,7 +198,7 @@ async fn a_time_that_comes_while_nobody_leads_is_over_and_its_wait_counts() {
     assert!((15_000..16_000).contains(&waited), "{waited}");
 }
 
-/// A file that was sent in part is sent again, with ids drawn anew and the same keys.
+/// A file that was partly submitted is submitted again, with new random IDs and the same keys.
 #[tokio::test(start_paused = true)]
 async fn who_waits_for_a_task_that_is_there_by_its_key_waits_for_that_one() {
     let (log, clock) = (MemoryLog::new(), TokioClock::start());

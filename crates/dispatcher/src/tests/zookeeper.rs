@@ -1,5 +1,5 @@
-//! The fenced log of a real ZooKeeper under the dispatcher: what one term committed the next one has, and the first
-//! one can do nothing more.
+//! The dispatcher on the fenced log of a real ZooKeeper: the next term has everything that a term has committed, and the deposed
+//! leader can make no further changes.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ pub(super) fn coord_options(hosts: String) -> coord::Options {
     }
 }
 
-/// Begins a term: grows the epoch, as an election would.
+/// Begins a term by incrementing the epoch, as an election would.
 pub(super) async fn claim(link: &Link, layout: &Layout) -> Term {
     let path = layout.epoch();
     let version = link.get(&path).await.expect("read").expect("there").stat.version;
@@ -77,7 +77,7 @@ pub(super) fn options(hosts: String) -> Options {
     }
 }
 
-/// Recovers, and returns the number of steps in which that got on.
+/// Recovers, and returns the dispatcher with the number of progress steps that the recovery reported.
 async fn lead(hosts: String, term: Term, runners: &[FakeRunner]) -> (Dispatcher<Dispatching>, u64) {
     let options = options(hosts);
     let (members, seen) = watch::channel(members_of(runners));
@@ -125,7 +125,7 @@ async fn terms_follow_each_other_over_a_real_zookeeper() {
 
     let (second, steps) = lead(hosts, claim(&control.link(), &layout).await, &runners).await;
     assert!(steps > 2 * 1_002, "{steps}: segments, and each task as it is read and as it is restored");
-    // The first one has not noticed yet, and can do nothing.
+    // The first leader has not detected its replacement yet, but can make no changes.
     let refused = handle.submit(vec![task(3, "noop")]).await.map_err(|error| error.kind);
     assert!(matches!(refused, Err(ApiErrorKind::Unknown | ApiErrorKind::NoLeader)), "{refused:?}");
     let mut failed = handle.failed();

@@ -1,4 +1,4 @@
-//! Messages of the feed that every reader may see: names and programs of tasks, never their arguments, variables or output.
+//! Feed messages, which every reader may see: they name tasks and executables, but never arguments, variables or output.
 
 use std::borrow::Cow;
 
@@ -57,12 +57,12 @@ impl Core {
         }
     }
 
-    /// Describes what many similar tasks did at once.
+    /// Describes a state change of many similar tasks.
     fn many(&self, moved: &Moved) -> String {
         let name = |id| self.db().get(id).map(label);
         let (first, last) = match (name(moved.task), name(moved.last)) {
             (Some(first), Some(last)) => (first, last),
-            // One of them has been purged; they have the name in common up to its first digit.
+            // One of the tasks has been purged, but their names are equal up to the first digit.
             (Some(name), None) | (None, Some(name)) => {
                 let stem = name.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default().to_owned();
                 (name, stem)
@@ -103,9 +103,9 @@ impl Core {
     }
 }
 
-/// Describes what one task did. `node` and `end` belong to its newest attempt at that time.
+/// Describes a state change of one task. `node` and `end` belong to its newest attempt at that time.
 fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&AttemptEnd>) -> String {
-    // It may have been purged since.
+    // The task may have been purged since.
     let name = task.map_or_else(|| "a task".to_owned(), label);
     let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
     let tried = moved.attempt > 0;
@@ -141,7 +141,7 @@ fn one(moved: &Moved, task: Option<&Task>, node: Option<&NodeId>, end: Option<&A
     }
 }
 
-/// Describes how an attempt ended, without messages that its task may have written.
+/// Describes an attempt's outcome, without any message that its task may have written.
 fn reason(end: &AttemptEnd) -> Cow<'static, str> {
     match end {
         AttemptEnd::Exited { .. } | AttemptEnd::Signaled { .. } => end.to_string().into(),

@@ -1,4 +1,4 @@
-//! Events of nodes, found by comparing their states from time to time.
+//! Node events, which are detected by periodically comparing the states of the nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,19 +19,19 @@ const PERIOD: Duration = Duration::from_millis(500);
 pub(in crate::core) struct NodesSeen {
     states: BTreeMap<NodeId, NodeState>,
     next: Instant,
-    /// True until the first comparison, which finds nodes that were there before this leader.
+    /// True until the first comparison, which finds the nodes that joined before this term.
     first: bool,
 }
 
 impl NodesSeen {
-    /// Begins to compare at `from`, when the nodes have had time to report to a new leader.
+    /// Creates the state. Comparisons begin at `from`, when the nodes have had time to report to a new leader.
     pub(in crate::core) const fn new(from: Instant) -> Self {
         Self { states: BTreeMap::new(), next: from, first: true }
     }
 }
 
 impl Core {
-    /// Returns what has happened to nodes since the last call. Usually it is too early to check, and there is nothing.
+    /// Returns the node events since the last comparison, or none if the next comparison is not due yet.
     pub(crate) fn node_events(&mut self, now: Now) -> Vec<FeedEvent> {
         if now.at < self.nodes_seen.next {
             return Vec::new();
@@ -44,7 +44,7 @@ impl Core {
             let was = before.get(node).copied();
             let is = self.engine.node_state(now, node, Some(runner));
             let joins = !first && is == NodeState::Silent && matches!(was, None | Some(NodeState::Gone));
-            // The first heartbeat of a node that has just joined is on the way.
+            // The first heartbeat of a node that has just joined is still in flight.
             let is = if joins { was } else { Some(is) };
             let Some(is) = is else { continue };
             states.insert(node.clone(), is);
@@ -63,7 +63,7 @@ impl Core {
         news
     }
 
-    /// Describes a node's new state, as the end of a sentence that begins with its name. None if it is not worth reporting.
+    /// Describes a node's new state, as the end of a sentence that begins with its name. `None` if it is not worth reporting.
     fn node_message(
         &self,
         node: &NodeId,
@@ -72,7 +72,7 @@ impl Core {
         first: bool,
     ) -> Option<String> {
         let words = match (was, is) {
-            // Nodes that worked before this leader are not reported.
+            // Nodes that were already running before this term are not reported.
             (None, NodeState::Ready | NodeState::Draining | NodeState::Drained | NodeState::Stopping)
                 if first =>
             {

@@ -1,4 +1,4 @@
-//! What must not grow, run out or starve, however long a term lasts and however much waits.
+//! Bounds on growth, exhaustion and starvation, regardless of the length of a term and the size of the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::storage::Live;
 
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
 
-/// A leader with one runner of `slots` slots, which was heard of.
+/// A leader with one runner of `slots` slots, whose heartbeat it has received.
 struct Lone {
     core: Core,
     node: NodeId,
@@ -40,7 +40,7 @@ impl Lone {
         lone
     }
 
-    /// Without members.
+    /// Creates a leader over `db`, without members.
     fn over(db: Database, slots: u32) -> Self {
         let (node, incarnation): (NodeId, _) = ("n1".parse().expect("valid"), Incarnation::from_u128(1));
         let fence = Fence::new(NOW.at, Duration::from_secs(4), Duration::from_secs(30), Duration::ZERO);
@@ -217,7 +217,7 @@ fn heartbeats_use_up_no_grants() {
     assert_eq!(lone.beat(None), grant.next(), "a lapse does");
 }
 
-/// The next leader could not tell those behind it how it ended.
+/// After a purge, the next leader could not deliver the task's outcome to its dependents.
 #[test]
 fn what_has_ended_is_not_forgotten_before_those_behind_it_were_told() {
     let mut lone = Lone::new(1);
@@ -294,7 +294,7 @@ fn records_leave_out_what_every_reader_fills_in() {
     assert!(record.len() < 320, "{} bytes", record.len());
 }
 
-/// A follower that takes over looks at the members only now and then; it must not take who joined lately for gone.
+/// A follower refreshes the members only periodically, so a new leader must not treat a node that recently joined as gone.
 #[test]
 fn a_new_leader_gives_nobody_up_before_it_can_know_the_members() {
     for joined in [true, false] {

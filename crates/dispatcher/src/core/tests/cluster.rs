@@ -1,4 +1,4 @@
-//! A leader and its nodes, of which only the leader's view counts: what runs there is up to the test.
+//! A fixture with a leader and its nodes. Only the leader's state exists; each test decides what runs on the nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) struct Cluster {
     pub(super) submitted: u64,
 }
 
-/// What a node offers that runs tasks of these kinds.
+/// Returns the capacity of a node that runs tasks of these kinds.
 pub(super) fn capacity(slots: u32, kinds: &[&str], labels: &[(&str, &str)]) -> Capacity {
     let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     let kinds = kinds.iter().map(|&kind| kind.to_owned()).collect();
@@ -47,7 +47,7 @@ pub(super) fn capacity(slots: u32, kinds: &[&str], labels: &[(&str, &str)]) -> C
 }
 
 impl Cluster {
-    /// Every node is a member and was heard of.
+    /// Creates a cluster in which every node is a member and has sent a heartbeat.
     pub(super) fn new(nodes: impl IntoIterator<Item = Capacity>) -> Self {
         let settings = Settings {
             fence_after: Duration::from_secs(1_000_000),
@@ -86,7 +86,7 @@ impl Cluster {
     pub(super) fn beat(&mut self, index: usize) {
         let now = self.now();
         let node = &mut self.nodes[index];
-        // With a grant that came just now, too.
+        // The second heartbeat confirms a grant that the first one has returned.
         for _ in 0..2 {
             let beat = Heartbeat {
                 node: node.id.clone(),
@@ -112,7 +112,7 @@ impl Cluster {
         let id = TaskId::from_u128(u128::from(self.submitted) << 64);
         let answer =
             self.core.engine.submit(self.now(), vec![(Submission { id, spec }, None)], &mut 1_000_000);
-        // It is refused while no node runs its kind.
+        // The task is rejected while no node runs its kind.
         assert!(matches!(answer[..], [Submitted::Accepted { .. } | Submitted::Refused(_)]), "{answer:?}");
     }
 
@@ -149,7 +149,7 @@ impl Cluster {
         (0..self.nodes.len()).for_each(|index| self.beat(index));
     }
 
-    /// An attempt ends with success.
+    /// Reports the success of an attempt.
     pub(super) fn end(&mut self, attempt: AttemptId) {
         self.end_at(attempt, None, self.ms);
     }

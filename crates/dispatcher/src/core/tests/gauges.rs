@@ -1,4 +1,4 @@
-//! Numbers for the metrics that are more than a count.
+//! Gauges that are more than simple counts.
 
 use std::time::Duration;
 

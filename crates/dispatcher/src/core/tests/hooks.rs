@@ -21,7 +21,7 @@ const FENCE: Duration = Duration::from_secs(30);
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
 const FAILED: TaskId = TaskId::from_u128(1 << 96);
 
-/// The next leader, which finds what the one before has written.
+/// Returns the next leader, recovered from its predecessor's changes.
 fn leader(log: &[Change]) -> Core {
     let fence = Fence::new(NOW.at, Duration::from_secs(4), FENCE, Duration::ZERO);
     let general = OnFailure { command: Some("page".to_owned()), retries: 2 };
@@ -45,13 +45,13 @@ fn leader(log: &[Change]) -> Core {
     )
 }
 
-/// What is named in the log once everything until now has committed.
+/// Returns the failures that are logged once all changes so far have committed.
 fn told(core: &mut Core) -> Vec<Failure> {
     core.take_effects();
     core.take_failures()
 }
 
-/// A leader that has written down that a task has failed, and that the next one finds.
+/// Returns a leader that has recorded a task's failure, and the changes from which the next leader recovers.
 fn failed() -> (Core, Vec<Change>) {
     let mut core = leader(&[]);
     let task = Submission { id: FAILED, spec: TaskSpec::new("noop", vec![]) };
@@ -65,7 +65,7 @@ fn failed() -> (Core, Vec<Change>) {
 #[test]
 fn a_hook_is_one_task_wherever_its_leader_dies() {
     let (mut first, mut log) = failed();
-    // The first one dies at once, or when of its next changes a beginning is written.
+    // The first leader crashes after writing each possible prefix of its next changes, including the empty one.
     first.run_hooks(NOW, &mut 1_000_000);
     let next = first.take_changes();
     assert_eq!(next.len(), 2, "the hook, and that it is not due any more");

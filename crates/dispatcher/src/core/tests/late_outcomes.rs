@@ -1,4 +1,4 @@
-//! The recorded end of an attempt whose outcome arrives late.
+//! The recorded finish time of an attempt whose outcome arrives late.
 
 use attempts::attempt_id;
 use proto::TaskId;
@@ -10,7 +10,7 @@ use super::cluster::{Cluster, capacity};
 fn a_late_outcome_keeps_the_duration_of_the_attempt_and_the_finish_time_of_the_task() {
     // The attempt is assigned at 1.1 s and reported at 56 s.
     let rows = [
-        // start and end by the runner's clock, recorded end
+        // Columns: the start and finish times by the runner's clock, and the recorded finish time.
         (Some(1_200), 16_200, 16_200),
         (Some(100), 15_100, 16_100),
         (Some(900_000), 915_000, 56_000),

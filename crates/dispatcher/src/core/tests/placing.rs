@@ -1,4 +1,4 @@
-//! Which task starts where: compared, pass by pass, with a model that remembers nothing and looks at everything.
+//! Compares each placement pass with a stateless model that examines every task and node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use crate::tests::sized;
 
 type Places = BTreeMap<TaskId, NodeId>;
 
-/// What the next pass has to assign.
+/// Returns the assignments that the next pass must make.
 fn expected(core: &Core) -> Places {
     let mut given = Places::new();
     if core.db().settings().paused().is_some() {
@@ -116,7 +116,7 @@ fn asks_the_same(one: &TaskSpec, other: &TaskSpec) -> bool {
     one.kind == other.kind && one.labels == other.labels && placing(one) == placing(other)
 }
 
-/// Dispatches, and assigns what the model says and nothing else.
+/// Dispatches, and checks that the assignments are exactly those of the model.
 pub(super) fn dispatch(core: &mut Core, now: Now) -> usize {
     core.schedules.fire_timers(now);
     core.engine.catch_up(now);
@@ -131,15 +131,15 @@ pub(super) fn dispatch(core: &mut Core, now: Now) -> usize {
 }
 
 const NODES: usize = 4;
-/// The model looks at all of them, again and again.
+/// Bounds the queue, because the model examines every waiting task in each pass.
 const WAITING_MAX: usize = 60;
 const KINDS: [&str; 2] = ["a", "b"];
 
-/// A cluster to which anything happens.
+/// A cluster that is subjected to random events.
 struct RandomCluster {
     cluster: Cluster,
     assigned: usize,
-    /// Passes that kept slots free.
+    /// Number of passes that reserved slots.
     gathered: usize,
 }
 
@@ -151,7 +151,7 @@ impl RandomCluster {
         Self { cluster: Cluster::new(nodes), assigned: 0, gathered: 0 }
     }
 
-    /// A task of any sort.
+    /// Decodes two random bytes into a task.
     fn any_task(a: u8, b: u8) -> TaskSpec {
         let mut spec = TaskSpec::new(KINDS[usize::from(a.is_multiple_of(8))], vec![]);
         spec.priority = i32::from(a / 8 % 3);
@@ -228,7 +228,7 @@ impl RandomCluster {
             }
             15 => cluster.beat(index),
             16 => {
-                // Those that are not heard of in time take nothing any more.
+                // Nodes that miss their heartbeats receive no further tasks.
                 cluster.ms += u64::from(b) * 20;
                 (0..NODES)
                     .filter(|index| (a >> index).is_multiple_of(2))
@@ -261,7 +261,7 @@ impl RandomCluster {
                 cluster.nodes[index].member = !b.is_multiple_of(4);
                 cluster.members();
             }
-            // It comes back to its old place.
+            // The task returns to its previous position in the queue.
             _ => {
                 open.into_iter().for_each(|it| cluster.core.engine.never_started(now, it, "no slot was free"))
             }
@@ -286,7 +286,7 @@ proptest! {
     }
 }
 
-/// The property above would be worth nothing in a cluster in which nothing waits.
+/// Guards the property test above, which would be vacuous in a cluster in which no task waits.
 #[test]
 fn the_compared_cluster_is_busy() {
     let mut cluster = RandomCluster::new();

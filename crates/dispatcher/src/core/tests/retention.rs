@@ -1,4 +1,5 @@
-//! Retention changes no outcome: what repeated requests, waiters, failures and dependents need is retained, within bounds.
+//! Retention changes no outcome: the data that repeated requests, waiters, failures and dependents need is retained, within
+//! bounds.
 
 mod aliases;
 
@@ -229,7 +230,7 @@ fn a_failure_keeps_its_dependents_and_the_states_of_their_prerequisites() {
     let mut cluster = Cluster::new(3, Retention { state_count: 0, ..ten() });
     cluster.run(1, Succeeded);
     cluster.add(100, &[1]);
-    // Dependents with lower ids are examined before the tasks on which they depend.
+    // Dependents with lower IDs are examined before the tasks on which they depend.
     (50..100).rev().for_each(|n| cluster.add(n, &[1, n + 1]));
     cluster.finish(id(100), Failed);
     cluster.flood(100);
@@ -466,7 +467,7 @@ proptest! {
                     let mut after: Vec<u64> = [a % 4, b % 24].into_iter().filter_map(recent).collect();
                     after.retain(|n| a < 220 && cluster.core.db().state_of(id(*n)).is_some());
                     after.dedup();
-                    // The order of ids is unrelated to the order of submission.
+                    // The order of IDs is unrelated to the order of submission.
                     let n = (u64::from(b) + 1) * 1_000 + tasks.len() as u64;
                     cluster.add(n, &after);
                     tasks.push(n);
@@ -493,7 +494,7 @@ proptest! {
             }
             check_dependents(cluster.core.db(), &mut cancelled);
         }
-        // Once everything has finished, no hold escapes the limit of bytes, and none outlasts the limits of age.
+        // Once everything has finished, no hold escapes the byte limit, and none outlasts the age limits.
         loop {
             let Some(task) = cluster.core.db().queued().next().map(|task| task.id()) else { break };
             cluster.finish(task, Failed);

@@ -1,9 +1,9 @@
-//! The core in a simulated world: runners that honour grants and rights to run, calls that are lost, late or answered
-//! into the void, crashes of runners and leaders, a wall clock that jumps, and a log of which only a prefix survives.
+//! A simulation of the core: runners that honor grants and rights to run, calls and responses that are lost or late, crashes of
+//! runners and leaders, a wall clock that jumps, and a log of which only a prefix survives.
 //!
-//! Checked at every step: no two attempts of a fenced task run at a time; a task whose success was acknowledged is
-//! never started again; what was acknowledged is never lost; ticks do not overlap that must not. At the end, once nothing
-//! fails any more, every task becomes final, every tick of a schedule is one task, and so is the hook of every failure.
+//! Checked at every step: two attempts of a fenced task never overlap; a task whose success was acknowledged never starts again;
+//! acknowledged changes are never lost; ticks obey their overlap policy. Checked at the end, once all faults have stopped: every
+//! task reaches a final state, and every tick of a schedule and every failure hook has exactly one task.
 
 mod checks;
 mod failsafe;
@@ -53,11 +53,11 @@ use crate::tests::sized;
 const FENCE_MS: u64 = 500;
 const SESSION_MS: u64 = 60;
 const DRIFT_MS: u64 = 10;
-/// Beyond whatever the wall clock may be set back by.
+/// Initial offset of the wall clock, which exceeds any amount by which it may be set back.
 const SKEW_MS: u64 = 10_000_000;
 const SLOTS: u32 = 2;
 const NODES: usize = 3;
-/// What a planned restart asks for.
+/// The fence extension that a planned restart requests.
 const LEAVE_MS: u64 = 700;
 
 struct Group {
@@ -67,13 +67,13 @@ struct Group {
     submitted: Vec<TaskId>,
     scheduled: Vec<ScheduleName>,
     acks: Option<(usize, Vec<AttemptId>)>,
-    /// What operators had set by then.
+    /// The operator settings as of this group.
     set: operations::Set,
 }
 
 struct SimulatedCluster {
     ms: u64,
-    /// How far the wall clock is ahead of that.
+    /// Offset of the wall clock from `ms`.
     skew_ms: u64,
     epoch: u64,
     /// Settings of the next leader.
@@ -83,26 +83,26 @@ struct SimulatedCluster {
     pending: VecDeque<Group>,
     machines: Vec<Machine>,
     submitted: u128,
-    /// Acknowledged to whoever submitted them.
+    /// Tasks whose submission was acknowledged.
     accepted: BTreeSet<TaskId>,
-    /// Schedules that were acknowledged to whoever added them.
+    /// Schedules whose addition was acknowledged.
     scheduled: BTreeSet<ScheduleName>,
-    /// Success acknowledged to the runner.
+    /// Tasks whose success was acknowledged to the runner.
     done: BTreeSet<TaskId>,
     starts: u64,
-    /// Attempts that a daemon found running and went on with.
+    /// Number of attempts that restarted daemons have adopted.
     adopted: u64,
-    /// Granted for planned restarts.
+    /// Number of fence extensions for planned restarts.
     extended: u64,
-    /// Daemons that were stopped in order, with everything that they had.
+    /// Daemons that were stopped gracefully, each with all of its attempts.
     parted: Vec<(NodeId, Incarnation, BTreeSet<AttemptId>)>,
-    /// What operators have set, as far as it is durable.
+    /// The durable operator settings.
     set: operations::Set,
-    /// By a person.
+    /// Tasks that were retried manually.
     retried: BTreeSet<TaskId>,
-    /// Failures that were named in a leader's log.
+    /// Failures that a leader has logged.
     told: Vec<Failure>,
-    /// State of each task, as the feed of changes tells it.
+    /// The state of each task according to the change feed.
     known: BTreeMap<TaskId, TaskState>,
     bulk: Option<Bulk>,
 }

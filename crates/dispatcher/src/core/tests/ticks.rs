@@ -33,10 +33,10 @@ fn core() -> Core {
     Core::recover(settings, Default::default(), fence, FENCE, rng, now(0), &Progress::default())
 }
 
-/// The leader before had the time zones of 2025, by which Morocco was an hour ahead: its three o'clock was two.
+/// The previous leader had the time zone rules of 2025, in which Morocco was at UTC+1, so that 03:00 there was 02:00 UTC.
 #[test]
 fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
-    // 2026-12-18, by UTC.
+    // 2026-12-18, 02:00 UTC.
     const TWO_S: u64 = 1_797_559_200;
     const DAY_S: u64 = 24 * 3_600;
     let mut core = core();
@@ -45,7 +45,7 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
     let mut room = u64::MAX;
     core.schedule_order(now(TWO_S - DAY_S), add(spec, false), &mut room).expect("added");
     let key = task_store::schedule_key(&name());
-    // The first release does not say which offset it had.
+    // The first release does not record its offset.
     for offset_s in [None, Some(3_600)] {
         core.engine.internals().db.change_schedule(key, |schedule| {
             let tick = Tick { at_ms: TWO_S * 1_000, end: TickEnd::Missed };
@@ -58,7 +58,7 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
         let next_s = core.schedule_view(later, &name()).expect("there is one").next_ms[0] / 1_000;
         assert_eq!(next_s, TWO_S + DAY_S + 3_600, "{offset_s:?}");
     }
-    // From the next one on the record says which data it was decided by.
+    // From the next tick on, the record contains the offset that was used.
     let tomorrow = now(TWO_S + DAY_S + 3_601);
     core.tick(tomorrow);
     core.run_schedules(tomorrow, &mut room);
@@ -66,7 +66,7 @@ fn a_tick_does_not_come_again_by_the_time_zones_of_another_release() {
     assert_eq!((progress.counts.tasks, progress.offset_s), (1, Some(0)));
 }
 
-/// More was missed than is ever made good: the oldest are, and what follows is counted as missed.
+/// More ticks were missed than the catch-up limit allows: the oldest are run, and the rest count as missed.
 #[test]
 fn however_much_was_missed_turns_are_short() {
     for (misfire, expected) in [(Misfire::All, 10_000 + 61), (Misfire::Once, 1 + 61), (Misfire::Skip, 61)] {

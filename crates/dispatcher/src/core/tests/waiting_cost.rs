@@ -1,4 +1,4 @@
-//! Tasks that wait cost the others nothing: counted, with ten times as many tasks, classes, locks and nodes.
+//! Waiting tasks add no dispatch cost for other tasks, as counted with ten times as many tasks, classes, locks and nodes.
 
 use proto::operate::{OperateOrder, Quota};
 use proto::placing::Placing;
@@ -9,21 +9,21 @@ use crate::tests::sized;
 
 const SLOTS: u32 = 8;
 
-/// What waits, and for what.
+/// The resource that the waiting tasks wait for.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Waiters {
     Nobody,
     /// A label that no node has; each has a lock of its own.
     NoNode,
-    /// A label of its own.
+    /// A different label for each task.
     OwnLabel,
     /// The node that is full; each has a lock of its own.
     FullNode,
     /// A limit that is used up; each has a lock of its own.
     UsedUpLimit,
-    /// The quota of its kind.
+    /// The quota of their kind.
     Quota,
-    /// The quota of its kind for each node.
+    /// The per-node quota of their kind.
     NodeQuota,
     /// More slots than any node has.
     TooLarge,
@@ -56,7 +56,7 @@ impl Waiters {
     }
 }
 
-/// Looks at the queue and at nodes, for each of the others.
+/// Returns the average numbers of queue entries and of nodes that are examined for each task that can run.
 fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
     let offer = |n: usize| capacity(SLOTS, &["a", "b", "c"], &[("node", &n.to_string())]);
     let mut cluster = Cluster::new((0..nodes).map(offer));
@@ -68,7 +68,7 @@ fn looks(nodes: usize, waiters: Waiters, waiting: u64) -> (f64, f64) {
         let order = OperateOrder::SetQuota { kind: kind.to_owned(), quota };
         cluster.core.operate(cluster.now(), order).expect("it is set");
     }
-    // The first ones of those that could run do, and go on: one node is full, one licence and the quota are used up.
+    // The first eligible tasks start and keep running, which fills one node and exhausts the limit and the quota.
     (0..SLOTS.into()).for_each(|n| cluster.submit(Waiters::FullNode.task(n + u64::MAX / 2)));
     (0..waiting).for_each(|n| cluster.submit(waiters.task(n)));
     while cluster.core.dispatch(cluster.now()) {}
@@ -129,7 +129,7 @@ fn tasks_that_wait_cost_the_others_no_looks() {
             for waiting in sized([50, 500], [500, 5_000]) {
                 let (queue, on) = looks(nodes, waiters, waiting);
                 println!("{:>12} {waiting:>8} {nodes:>6} {queue:>15.3} {on:>15.3}", format!("{waiters:?}"));
-                // A node that has room is offered once in each pass to those that wait for a quota for each node.
+                // In each pass, a node with room is offered once to the tasks that wait for a per-node quota.
                 let most = if waiters == Waiters::NodeQuota { 1.5 } else { 1.01 };
                 assert!(queue <= alone * most && on <= alone_nodes * most, "{waiters:?}");
             }

@@ -20,7 +20,7 @@ struct Written {
 }
 
 impl Written {
-    /// Ends a turn of the owner loop, which writes everything that has changed in one commit.
+    /// Completes a turn of the owner loop, which writes all changes in one commit.
     fn turn(&mut self, cluster: &mut Cluster) {
         while cluster.core.dispatch(cluster.now()) {}
         cluster.core.take_effects();
@@ -31,10 +31,10 @@ impl Written {
     }
 }
 
-/// Submits tasks while others run, and ends in each turn whatever runs.
+/// Submits tasks while others run, and finishes all running attempts in each turn.
 fn written(tasks: u64) -> Written {
     let mut cluster = Cluster::new((0..NODES).map(|_| capacity(SLOTS as u32, &["noop"], &[])));
-    // As long as those of any year.
+    // A realistic timestamp, which has the usual encoded size.
     cluster.ms = 1_800_000_000_000;
     cluster.members();
     (0..cluster.nodes.len()).for_each(|node| cluster.beat(node));
@@ -59,10 +59,10 @@ fn a_task_is_three_records_and_an_end_shares_its_commit_with_the_next_start() {
         let each = |count: f64| count / tasks as f64;
         let (records, bytes) = (each(records as f64), each(bytes as f64));
         println!("{tasks:>7} {records:>17.2} {bytes:>15.1} {:>18.1}", tasks as f64 / commits as f64);
-        // Submitted, assigned, ended; the first of them are assigned at once.
+        // One record each for the submission, the assignment and the outcome. The first tasks are assigned immediately.
         assert!(records <= 3.0, "{records} records for each of {tasks} tasks");
         assert!(bytes <= 560.0, "{bytes} bytes for each of {tasks} tasks");
-        // Every turn fills all slots, and the last one is that of the last ends.
+        // Every turn fills all slots, and one more commit records the last outcomes.
         assert!(commits <= tasks.div_ceil(NODES * SLOTS) + 1, "{commits} commits for {tasks} tasks");
     }
 }

@@ -79,7 +79,7 @@ impl Worker {
         self.finished.values().filter(|it| *it == kind).count()
     }
 
-    /// Reports the ends of earlier attempts, and runs the new ones.
+    /// Reports the outcomes of earlier attempts, and runs the new ones.
     pub(super) async fn sync(&mut self, handle: &Handle) {
         self.request.seq += 1;
         let session = Session { id: Incarnation::from_u128(1), principal: None };

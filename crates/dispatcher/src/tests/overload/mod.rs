@@ -134,7 +134,7 @@ async fn promptly<T>(request: impl Future<Output = T>) -> T {
 async fn simulate(seed: u64, rules: SpaceRules) {
     println!("seed {seed}");
     let mut world = World::new(seed, rules).await;
-    // Plain tasks fill the log, results do, runs do, or only the retries do.
+    // Depending on the seed, the log is filled by plain tasks, by results, by runs, or only by retries.
     let (groups, runs, plain) =
         [(20, 20, 800), (300, 10, 100), (10, 400, 100), (10, 10, 450)][seed as usize % 4];
     world.load(groups, runs, plain).await;

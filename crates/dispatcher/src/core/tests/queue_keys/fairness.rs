@@ -39,7 +39,7 @@ fn assert_in_next_round(cluster: &mut Cluster, id: TaskId) {
 fn a_large_backlog_delays_another_tenant_by_one_round() {
     let mut cluster = cluster(SLOTS);
     let big: Vec<_> = (0..10_000).map(|_| cluster.accept(of("big"))).collect();
-    // Sixty points of priority, by ageing.
+    // Aging adds sixty points of priority.
     cluster.pass(60_000);
     let small = cluster.accept(of("small"));
     cluster.assert_why(small, "tasks ahead in the queue: 1 (0 with the same fairness key \"small\"");

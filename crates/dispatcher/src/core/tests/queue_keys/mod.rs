@@ -54,7 +54,7 @@ impl Cluster {
         self.core.engine.attempts().by_incarnation().flat_map(|(_, _, attempts)| attempts.iter()).collect()
     }
 
-    /// Dispatches, ends every open attempt with the exit code, and returns their tasks.
+    /// Dispatches, finishes every open attempt with the exit code, and returns their tasks.
     fn round(&mut self, code: i32) -> Vec<TaskId> {
         let attempts = self.running();
         for attempt in &attempts {

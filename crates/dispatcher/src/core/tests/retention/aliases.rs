@@ -1,4 +1,4 @@
-//! A submission that was answered with another task gets the same response when it is repeated, and changes nothing.
+//! A submission that resolved to another task gets the same response when it is repeated, and changes nothing.
 
 use std::time::Duration;
 

@@ -140,7 +140,7 @@ impl Journal {
     }
 }
 
-/// Runs turns until the end of the run is in the log. Returns true if a cleanup has failed, or was cancelled or skipped.
+/// Runs turns until the run's outcome is in the log. Returns true if a cleanup has failed, or was cancelled or skipped.
 fn play(leader: &mut Leader, run: TaskId, journal: &mut Journal, rng: &mut StdRng, fault_rate: f64) -> bool {
     let mut is_disturbed = false;
     for _ in 0..3_000 {

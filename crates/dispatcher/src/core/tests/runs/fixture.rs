@@ -215,7 +215,7 @@ impl Leader {
         self.running().into_keys().collect::<Vec<_>>().join(" ")
     }
 
-    /// Reports the end of an attempt. `text` is the result of a success, or the output of a failure.
+    /// Reports the outcome of an attempt. `text` is the result of a success, or the output of a failure.
     pub(super) fn report(&mut self, attempt: AttemptId, end: AttemptEnd, text: Option<&str>) {
         let node = self.task(attempt.task).attempt(attempt.number).unwrap().node.clone();
         let text = text.map(Into::into);
@@ -256,7 +256,7 @@ impl Leader {
         self.settle();
     }
 
-    /// Drains a node with a deadline that has already passed, or ends its drain.
+    /// Drains a node with a deadline that has already passed, or removes its drain.
     pub(super) fn set_drained(&mut self, node: &str, is_drained: bool) {
         let node = node.parse().unwrap();
         let order = match is_drained {

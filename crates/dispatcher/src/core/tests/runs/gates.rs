@@ -18,7 +18,7 @@ fn approval(timeout_ms: Option<u64>) -> JobStep {
     waiting(gate::gate(Some("release".to_owned()), timeout_ms), "canary")
 }
 
-/// Starts a run of ada's, and lets its first step, `canary`, succeed.
+/// Starts a run that the user `ada` owns, and lets its first step, `canary`, succeed.
 fn start(mut steps: Vec<JobStep>) -> (Leader, TaskId) {
     steps.insert(0, step("canary", &[]));
     let mut leader = Leader::at_fourth_level(notifying(workload(valid_job(steps))));

@@ -1,4 +1,4 @@
-//! Lists agree with bulk operations, and are not falsified by purges.
+//! Lists agree with bulk operations, and are not distorted by purges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

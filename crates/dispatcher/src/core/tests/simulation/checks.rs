@@ -1,4 +1,4 @@
-//! What holds in the world at every step, and that everything ends once nothing goes wrong any more.
+//! The invariants that hold at every step, and the check that all tasks finish once the faults stop.
 
 use super::*;
 
@@ -16,7 +16,7 @@ impl SimulatedCluster {
                 held.entry(&limit.key).or_insert((limit.max, 0)).1 += running[&task.id()].len();
             }
             for dependency in &task.spec.rules().after {
-                // What a person retries starts at once, and may run again itself.
+                // A manual retry can start immediately, and a retried dependency may be running again.
                 let free = [task.id(), dependency.task].iter().any(|id| self.retried.contains(id));
                 let end = self.core.db().get(dependency.task).map(|task| task.state());
                 let started =
@@ -48,7 +48,7 @@ impl SimulatedCluster {
         self.core.engine.queue().check();
     }
 
-    /// Each failure of a task with a hook has run it as one task, and was named once at the most.
+    /// Checks that each failure of a task with a hook has run the hook as one task, and was logged at most once.
     fn check_hooks(&self) {
         let mut hooks: BTreeMap<TaskId, usize> = BTreeMap::new();
         for failed in self.core.db().iter().filter_map(hook_of) {
@@ -68,7 +68,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Everything works from now on: every task must end.
+    /// Removes all faults, after which every task must finish.
     pub(super) fn settle(&mut self) {
         for index in 0..NODES {
             self.machines[index].cut = false;

@@ -1,11 +1,12 @@
-//! Nodes that are stopped in order: no start is left to the fence, whatever was under way.
+//! Graceful shutdowns: no start has to wait for the fence, regardless of the messages in flight.
 
 use rand::RngExt;
 
 use super::*;
 
 impl SimulatedCluster {
-    /// A daemon is asked to stop, says farewell, or ends once a leader has recorded that; then the next one starts.
+    /// Advances a graceful shutdown: the daemon begins to stop, announces the shutdown, or exits and restarts once a leader has
+    /// recorded the announcement.
     pub(super) fn part(&mut self, index: usize, choice: u8) {
         let machine = &mut self.machines[index];
         if !machine.parting {
@@ -18,7 +19,7 @@ impl SimulatedCluster {
         self.deliver_beat(index, choice.is_multiple_of(5));
         let machine = &self.machines[index];
         if machine.parted {
-            // A machine that lost power after its farewell no longer shows what it had.
+            // A machine that lost power after its shutdown announcement no longer has its list of attempts.
             if machine.alive {
                 self.parted.push((machine.node.clone(), machine.incarnation(), machine.has()));
             }
@@ -27,7 +28,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Checks that a leader waits only for attempts that a daemon had when it stopped in order.
+    /// Checks that a leader waits only for attempts that a daemon had when it stopped gracefully.
     pub(super) fn check_parted(&self) {
         for (node, incarnation, had) in &self.parted {
             let mut open = self.core.engine.attempts().on(node, *incarnation);
@@ -41,22 +42,23 @@ impl SimulatedCluster {
 struct Call {
     epoch: u64,
     batch: Batch,
-    /// The node's answer, once the call has arrived.
+    /// The node's response, once the call has arrived.
     answer: Option<Result<Vec<StartReply>, Refusal>>,
-    /// The leader has the answer, or has given up waiting for it.
+    /// True once the leader has received the response or has timed out.
     returned: bool,
 }
 
 /// A heartbeat of the node that stops.
 struct Beat {
-    /// None once it has arrived at the leader.
+    /// `None` once the heartbeat has arrived at the leader.
     sent: Option<Heartbeat>,
     parting: bool,
-    /// The leader's reply, which is held until so many commits were made.
+    /// The leader's reply, with the number of commits after which it is released.
     reply: Option<(HeartbeatReply, usize)>,
 }
 
-/// A leader with one task; `node`, which gets the task while it is stopped; and `other`, which stays. No time passes.
+/// A leader with one task; `node`, which is assigned the task while it shuts down; and `other`, which keeps running. No time
+/// passes.
 struct Stop {
     core: Core,
     epoch: u64,
@@ -67,7 +69,7 @@ struct Stop {
     other: Machine,
     calls: Vec<Call>,
     beats: Vec<Beat>,
-    /// Questions of the leader that are under way.
+    /// The leader's queries that are in flight.
     asks: Vec<Query>,
     /// The node has started the task.
     ran: bool,
@@ -76,13 +78,13 @@ struct Stop {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Commit,
-    /// The node answers what the leader is uncertain of.
+    /// The node responds to the leader's queries.
     QueryResponse,
     /// A call arrives at the node.
     Arrive(usize),
-    /// The answer of a start arrives at the leader.
+    /// The response to a start arrives at the leader.
     Return(usize),
-    /// The leader gives up waiting, though the call or its answer may be on the way.
+    /// The leader times out, although the call or its response may still be in flight.
     Lose(usize),
     Close,
     Beat,
@@ -91,16 +93,16 @@ enum Step {
     /// The reply to a heartbeat arrives at the node.
     Reply(usize),
     Report,
-    /// The node ends, which it may do once it has parted.
+    /// The node exits, which it may do once its shutdown announcement is acknowledged.
     End,
-    /// Another node leads, and finds so many of the commits that were under way.
+    /// Another node becomes the leader, and this number of pending commits survives.
     Lead(usize),
 }
 
 const TASK: TaskId = TaskId::from_u128(1 << 64);
 const NOW: Now = Now { at: Instant::from_nanos(1_000_000_000), wall_ms: 1_000 };
 const STEPS_MAX: usize = 60;
-/// Heartbeats that are sent before the stop, and farewells.
+/// The numbers of regular heartbeats and of shutdown announcements.
 const BEATS: [usize; 2] = [1, 2];
 
 impl Stop {
@@ -129,7 +131,7 @@ impl Stop {
             stop.beats.clear();
         }
         let mut spec = TaskSpec::new("noop", vec![]);
-        // So that it shows whether a start that never began counts as a loss.
+        // This policy reveals whether a start that never began counts as a loss.
         spec.on_lost = LostPolicy::Fail;
         let submitted =
             stop.core.engine.submit(NOW, vec![(Submission { id: TASK, spec }, None)], &mut 1_000_000);
@@ -145,7 +147,7 @@ impl Stop {
         self.core.engine.members(NOW, &members);
     }
 
-    /// The leader's turn after each event: it assigns what waits, sends what may be sent, and writes down what it has decided.
+    /// Runs the leader's turn after each event: assigns waiting tasks, sends starts and queries, and writes the changes.
     fn turn(&mut self) {
         self.core.dispatch(NOW);
         for batch in self.core.next_batches(NOW) {
@@ -177,7 +179,7 @@ impl Stop {
         }
     }
 
-    /// The other node's heartbeats, until it gets tasks.
+    /// Exchanges heartbeats with the other node, so that it can receive tasks.
     fn greet(&mut self) {
         for _ in 0..2 {
             if let Some(reply) = self.core.engine.heartbeat(NOW, self.other.heartbeat()) {
@@ -296,7 +298,7 @@ impl Stop {
                 self.epoch += 1;
                 self.core = lead(&self.log, self.epoch, NOW, Setup::default());
                 self.members();
-                // The former leader's calls may still arrive, but nobody waits for their answers, nor for its commits.
+                // The former leader's calls may still arrive, but their responses and its commits are ignored.
                 self.calls.iter_mut().for_each(|call| call.returned = true);
                 self.asks.clear();
                 for beat in &mut self.beats {
@@ -313,7 +315,7 @@ impl Stop {
         assert_eq!(self.core.engine.started(NOW, &batch.node, attempts, result), Ok(()));
     }
 
-    /// The node has ended: its task goes on at once, and only a task that had begun there is lost.
+    /// Checks that the task continues immediately after the node has exited, and is lost only if it had started there.
     fn goes_on(mut self, steps: &[Step]) {
         for number in 0..self.calls.len() {
             if !self.calls[number].returned {
@@ -330,7 +332,7 @@ impl Stop {
     }
 }
 
-/// A start, its answer, heartbeats, questions, the stop of the node and a change of the leader, in any order.
+/// Interleaves a start, its response, heartbeats, queries, the node's shutdown and a leader change in random order.
 #[test]
 fn a_node_that_stops_in_order_leaves_no_start_to_the_fence() {
     let (mut rng, mut ended) = (StdRng::seed_from_u64(1), [0_usize; 2]);
@@ -347,7 +349,7 @@ fn a_node_that_stops_in_order_leaves_no_start_to_the_fence() {
             continue;
         }
         ended[usize::from(stop.ran)] += 1;
-        // The next leader finds no node that it could ask.
+        // The next leader cannot query the node, which has exited.
         let lead = rng.random_range(0..3);
         if let Some(step) = [Step::Lead(0), Step::Lead(usize::MAX)].get(lead) {
             steps.push(*step);

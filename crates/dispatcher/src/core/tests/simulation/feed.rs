@@ -1,16 +1,16 @@
-//! Whoever follows the feed of changes knows every task's state, under each leader; and people cancel or retry all of their tasks
-//! at once, while everything else goes on.
+//! A follower of the change feed sees every task's state under each leader, and bulk cancellations and retries run concurrently
+//! with all other events.
 
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkOrder};
 
 use super::*;
 
-/// Owner of the tasks that the world submits. Schedules and hooks create others.
+/// Owner of the tasks that the simulation submits. Schedules and hooks create others.
 pub(super) const OWNER: &str = "user:ada";
 
 impl SimulatedCluster {
-    /// Reads what a turn has added to the feed.
+    /// Reads the events that a turn has added to the feed.
     pub(super) fn read_feed(&mut self) {
         for entry in self.core.take_feed() {
             let crate::changes::FeedEvent::Moved(moved) = entry.news else { continue };
@@ -19,21 +19,21 @@ impl SimulatedCluster {
         }
     }
 
-    /// Whoever has read the feed knows what the lists would say.
+    /// Checks that the states from the feed match those in the database.
     pub(super) fn check_known(&self) {
         for task in self.core.db().iter() {
             assert_eq!(self.known.get(&task.id()), Some(&task.state()), "{} moved unseen", task.id());
         }
     }
 
-    /// Another leader has its own feed: its readers begin with lists.
+    /// Resets the reader from the task list, because a new leader has its own feed.
     pub(super) fn read_lists(&mut self) {
         self.core.take_feed().count();
         self.known = self.core.db().iter().map(|task| (task.id(), task.state())).collect();
         self.bulk = None;
     }
 
-    /// Begins an order for all tasks of one owner.
+    /// Begins a bulk request for all tasks of one owner.
     pub(super) fn order_bulk(&mut self, choice: u8) {
         let action = if choice.is_multiple_of(2) { BulkAction::Cancel } else { BulkAction::Retry };
         let order = BulkOrder {
@@ -47,7 +47,7 @@ impl SimulatedCluster {
             Some(Bulk::new(&self.core, self.now(), order, task_engine::Unmet::Reject).expect("it can match"));
     }
 
-    /// Carries out the next slice of that order.
+    /// Executes the next slice of the bulk request.
     pub(super) fn advance_bulk(&mut self) {
         let Some(mut bulk) = self.bulk.take() else { return };
         let ended = |core: &Core| -> BTreeSet<TaskId> {

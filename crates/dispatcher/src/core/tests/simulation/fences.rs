@@ -118,7 +118,7 @@ proptest! {
 #[test]
 fn an_attempt_waits_for_the_fence_if_its_node_loses_power_after_the_farewell() {
     let mut world = SimulatedCluster::with(2, FENCE_MS);
-    // Node 1 starts a task, begins to stop without killing it, says farewell, loses power and restarts.
+    // Node 1 starts a task, begins to stop without killing it, announces its shutdown, loses power and restarts.
     for step in [(36, 1, 0), (27, 1, 4), (44, 2, 1), (61, 1, 0), (27, 1, 0)] {
         world.step_with_fences(step);
     }

@@ -3,7 +3,7 @@
 use super::*;
 
 impl SimulatedCluster {
-    /// Ends a turn of the leader: what was decided goes to the log, what follows from it waits for the commit.
+    /// Completes a turn of the leader: its changes are appended to the log, and their effects wait for the commit.
     pub(super) fn write(&mut self, submitted: Vec<TaskId>, acks: Option<(usize, Vec<AttemptId>)>) {
         self.read_feed();
         let changes = self.core.engine.internals().db.take_changes();
@@ -44,7 +44,7 @@ impl SimulatedCluster {
                     if outcome.end.is_success() {
                         self.done.insert(attempt.task);
                     }
-                    // The reply may be lost; then it is reported again.
+                    // If the reply is lost, the outcome is reported again.
                     if !machine.cut {
                         machine.spool.remove(&attempt);
                         machine.refused.insert(attempt);
@@ -65,7 +65,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// A turn of the leader. `fate` decides what becomes of its calls.
+    /// Runs a turn of the leader. `fate` selects the faults of its calls.
     pub(super) fn turn(&mut self, fate: u8) {
         self.advance_bulk();
         let now = self.now();
@@ -139,7 +139,7 @@ impl SimulatedCluster {
         self.core.engine.query_finished(now, ask, answer);
     }
 
-    /// The leader dies; of what it had handed to the log, a prefix survives: whole groups, and a part of the next, which
+    /// Crashes the leader. A prefix of its appends survives: `survive` whole groups, and `part` changes of the next group, which
     /// did not fit into one segment.
     pub(super) fn change_leader(&mut self, survive: usize, part: usize) {
         let mut groups = std::mem::take(&mut self.pending).into_iter();

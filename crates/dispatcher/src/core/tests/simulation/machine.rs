@@ -1,8 +1,8 @@
-//! A machine of the world: its daemon, what runs there under shims and in the daemon, and its own deadline for it.
+//! A simulated machine: its daemon, the attempts that run under shims and in the daemon, and their deadlines.
 
 use super::*;
 
-/// A process and until when its machine lets it run.
+/// A process, with the deadlines until which its machine lets it run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Process {
     /// The last deadline that a leader has granted.
@@ -33,17 +33,17 @@ pub(super) struct Machine {
     pub(super) right_until: u64,
     /// True if the runner is of release 0.2.0, which neither shortens nor reports its deadline, and lists no finished attempts.
     pub(super) old: bool,
-    /// It is about to be restarted, and asks for more time.
+    /// True if the daemon is about to be restarted, and requests a fence extension.
     pub(super) leaving: bool,
-    /// True while the daemon is being stopped in order, and so starts nothing any more.
+    /// True while the daemon is stopping gracefully, and so starts no further attempts.
     pub(super) parting: bool,
-    /// True once a leader has recorded the farewell.
+    /// True once a leader has recorded the shutdown announcement.
     pub(super) parted: bool,
-    /// Survives the daemon if it is under a shim, not its right.
+    /// The running attempts. A process under a shim outlives the daemon, but not its right to run.
     pub(super) processes: BTreeMap<AttemptId, Process>,
-    /// Left behind by a daemon whose disk is gone: nobody knows of them, and their right runs out.
+    /// Processes of a daemon whose disk was lost. No daemon tracks them, and they run until their rights expire.
     pub(super) orphans: BTreeMap<AttemptId, Process>,
-    /// On disk.
+    /// The unacknowledged outcomes, which are stored on disk.
     pub(super) spool: BTreeMap<AttemptId, Outcome>,
     pub(super) refused: BTreeSet<AttemptId>,
     pub(super) ended_lives: Vec<Incarnation>,
@@ -51,18 +51,18 @@ pub(super) struct Machine {
     pub(super) late: VecDeque<Batch>,
 }
 
-/// What a daemon finds and does when it is started.
+/// The treatment of earlier attempts when a daemon starts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Boot {
-    /// Nothing: the disk is another one.
+    /// The disk was replaced, so the daemon has no record of them.
     Wiped,
-    /// It ends what is left.
+    /// The daemon terminates them.
     Ends,
-    /// It goes on with it.
+    /// The daemon adopts them.
     Adopts,
 }
 
-/// Whether an attempt is a process under a shim; the others end with the daemon, without a trace.
+/// Returns true if an attempt is a process under a shim. Other attempts terminate with the daemon and leave no outcome.
 pub(super) fn under_shim(attempt: AttemptId) -> bool {
     !(attempt.task.as_u128() >> 64).is_multiple_of(4)
 }
@@ -124,7 +124,7 @@ impl Machine {
         (!self.old).then_some(latest.saturating_sub(ms))
     }
 
-    /// Answers the questions of the leader of this epoch.
+    /// Responds to a query from the leader of this epoch.
     pub(super) fn answer(&mut self, ask: &Query, epoch: u64, ms: u64) -> QueryResponse {
         self.floor = self.floor.max(epoch);
         for attempt in &ask.cancel {
@@ -143,7 +143,7 @@ impl Machine {
         QueryResponse { presences, inventory }
     }
 
-    /// Accepts no start any more, and ends what runs; without `kill`, only what cannot go on without the daemon.
+    /// Stops accepting starts, and terminates all attempts, or without `kill` only those that cannot outlive the daemon.
     pub(super) fn close(&mut self, kill: bool, ms: u64) {
         self.parting = true;
         let ends = self.processes.keys().filter(|attempt| kill || !under_shim(**attempt));
@@ -190,7 +190,7 @@ impl Machine {
         }
     }
 
-    /// Ends what has no right to run any more.
+    /// Terminates the attempts whose right to run has expired.
     pub(super) fn enforce(&mut self, ms: u64) {
         let over: Vec<_> =
             self.processes.iter().filter(|(_, process)| !process.may_run(ms)).map(|(id, _)| *id).collect();
@@ -256,7 +256,7 @@ impl Machine {
         Ok(replies)
     }
 
-    /// Everything that its daemon has, or has left to the next one.
+    /// Returns the attempts that are running or have a spooled outcome.
     pub(super) fn has(&self) -> BTreeSet<AttemptId> {
         self.processes.keys().chain(self.spool.keys()).copied().collect()
     }

@@ -14,7 +14,7 @@ pub(super) enum Inbound {
     Rejected,
     /// Calls time out. A start may still arrive later.
     Stalled,
-    /// The same for starts and probes only.
+    /// Only starts and probes time out.
     SmallOnly,
 }
 

@@ -1,10 +1,10 @@
-//! Operators in the world: they drain nodes, pause, and limit what runs. What they were told holds survives every leader.
+//! Simulated operators, who drain nodes, pause the cluster and set quotas. Acknowledged settings survive every leader change.
 
 use proto::operate::{OperateOrder, Quota, Said};
 
 use super::*;
 
-/// What operators have set.
+/// The operator settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Set {
     drained: BTreeSet<NodeId>,
@@ -12,11 +12,11 @@ pub(super) struct Set {
     quota: Option<Quota>,
 }
 
-/// What a pass over the queue must not go beyond.
+/// The numbers of open attempts before a pass over the queue, which the settings may forbid it to increase.
 pub(super) struct Bounds {
     open: usize,
     on: BTreeMap<NodeId, usize>,
-    /// Without hooks, which have no quota.
+    /// Open attempts by node, excluding hooks, which have no quota.
     noops: BTreeMap<NodeId, usize>,
 }
 
@@ -25,7 +25,7 @@ fn is_noop(task: &Task) -> bool {
 }
 
 impl SimulatedCluster {
-    /// As the leader has it, written down or not.
+    /// Returns the leader's current settings, whether or not they have committed.
     pub(super) fn set_now(&self) -> Set {
         let settings = self.core.db().settings();
         Set {
@@ -61,7 +61,7 @@ impl SimulatedCluster {
         self.write(Vec::new(), None);
     }
 
-    /// A node gets work, is drained of it, and maybe hears of that; maybe its leader does not live to see it.
+    /// Assigns work to a node and drains it. The node may then receive the cancellations, or the leader may crash first.
     pub(super) fn drain_at_work(&mut self, index: usize, choice: u8, deadline: u8) {
         self.unset();
         self.machines[index].inbound = Inbound::Open;
@@ -89,14 +89,14 @@ impl SimulatedCluster {
         self.report(index);
     }
 
-    /// Attempts that were ended because their nodes were drained.
+    /// Returns the number of attempts that were terminated because their nodes were drained.
     pub(super) fn moved(&self) -> usize {
         let attempts = self.core.db().iter().flat_map(|task| &task.attempts);
         let drained = |end: &AttemptEnd| format!("{end:?}").contains("drained");
         attempts.filter(|attempt| attempt.end.as_ref().is_some_and(drained)).count()
     }
 
-    /// Nothing is set any more.
+    /// Removes the drains and the pause.
     pub(super) fn unset(&mut self) {
         for index in 0..NODES {
             self.operate(index, 2);
@@ -126,7 +126,7 @@ impl SimulatedCluster {
         on
     }
 
-    /// What was assigned since keeps to what is set.
+    /// Checks that the assignments since `before` obey the settings.
     pub(super) fn check_assigned(&self, before: &Bounds) {
         let set = self.set_now();
         let open = self.core.engine.attempts().len();
@@ -149,7 +149,7 @@ impl SimulatedCluster {
         assert!(open <= had.max(max), "{open} are open at {} ms, of {max}", self.ms);
     }
 
-    /// What is counted by the way is what there is.
+    /// Checks that the incrementally maintained counts match a full recount.
     pub(super) fn check_counts(&self) {
         if let Some((running, _)) = self.core.engine.fleet().of_kind("noop") {
             assert_eq!(running as usize, self.open_on(is_noop).values().sum::<usize>(), "at {} ms", self.ms);

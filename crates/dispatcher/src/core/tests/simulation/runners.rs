@@ -23,7 +23,7 @@ impl SimulatedCluster {
             let node = self.machines[index].node.clone();
             let extended = self.core.engine.is_extended(reply.fence_after_ms);
             if extended || parting || self.core.engine.is_withdrawing(&node) {
-                // Such an answer waits until the log holds the reason; a leader that dies before has given none.
+                // Such a response waits for the commit of its cause, so a leader that crashes earlier never sends it.
                 self.write(Vec::new(), None);
                 if answer_lost {
                     return;
@@ -83,7 +83,7 @@ impl SimulatedCluster {
         machine.parting = false;
         machine.parted = false;
         if boot == Boot::Wiped {
-            // A new disk: it knows of nothing, and what its predecessor left behind runs on until its right ends.
+            // The new disk has no records, and the predecessor's processes run until their rights expire.
             machine.orphans.append(&mut machine.processes);
             machine.ended_lives.clear();
             machine.spool.clear();

@@ -1,4 +1,4 @@
-//! What is played in the world: at random, and lives and fences on purpose.
+//! The simulation's scenarios: random ones, and targeted ones for incarnations and fences.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::schedules::NAMES;
 use super::*;
 
 proptest! {
-    // Each run draws other cases; PROPTEST_CASES overrides their number.
+    // Each run draws different cases; `PROPTEST_CASES` overrides their number.
     #![proptest_config(ProptestConfig { cases: sized(16, 256), failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
 
     #[test]
@@ -53,7 +53,7 @@ fn random_world(seed: u64, steps: usize) -> SimulatedCluster {
     world
 }
 
-/// `tasks_survive_everything` would be worth nothing in a world in which nothing happens.
+/// Guards `tasks_survive_everything`, which would be vacuous in a simulation in which nothing happens.
 #[test]
 fn the_simulated_world_is_busy() {
     // The count of a rare event varies tenfold between seeds, so the long test sums over several.
@@ -84,7 +84,7 @@ impl SimulatedCluster {
     pub(super) fn beat(&mut self, index: usize) {
         self.send_beat(index);
         self.deliver_beat(index, false);
-        // With a grant that came just now.
+        // Delivers the second heartbeat, which confirms a new grant.
         self.deliver_beat(index, false);
     }
 
@@ -103,8 +103,8 @@ impl SimulatedCluster {
     }
 }
 
-/// A node comes back with an empty disk and says, truthfully, that it knows nothing of an attempt. What its predecessor
-/// left behind still runs, so only the fence may decide; and the same holds for a leader that has just taken over.
+/// A node returns with an empty disk and correctly reports an attempt as unknown. Its predecessor's process is still running, so
+/// only the fence may release the attempt. The same applies under a leader that has just taken over.
 #[test]
 fn only_the_life_that_was_meant_or_the_fence_gives_an_attempt_free() {
     for change_leader in [false, true] {
@@ -162,7 +162,7 @@ impl SimulatedCluster {
             .collect()
     }
 
-    /// Everybody beats for so long.
+    /// Runs the cluster for `ms`, with heartbeats from all nodes except `silent`.
     pub(super) fn live(&mut self, ms: u64, silent: Option<usize>) {
         let until = self.ms + ms;
         while self.ms < until {
@@ -176,7 +176,8 @@ impl SimulatedCluster {
     }
 }
 
-/// Killed and restarted within its right: the same attempt goes on in the new life, whoever leads, and a second time too.
+/// A daemon is killed and restarted within its right to run, twice. The new incarnation continues the same attempt, under any
+/// leader.
 #[test]
 fn an_adopted_attempt_belongs_to_the_life_that_adopted_it() {
     for leaders in 0..4 {
@@ -193,7 +194,7 @@ fn an_adopted_attempt_belongs_to_the_life_that_adopted_it() {
             world.members();
             world.beat(0);
             if leaders & 2 != 0 {
-                // What the beat has moved is lost with its leader.
+                // The adoption is lost with its leader.
                 world.change_leader(0, 0);
             }
             world.live(3 * FENCE_MS, None);
@@ -212,12 +213,12 @@ fn an_adopted_attempt_belongs_to_the_life_that_adopted_it() {
     }
 }
 
-/// What was adopted keeps at least the right that it had: a new life that falls silent before it is answered is given up
-/// no sooner than the old one would have been.
+/// An adopted attempt keeps at least its previous right to run: if the new incarnation becomes silent before it receives a
+/// response, the attempt is abandoned no sooner than it would have been under the old one.
 #[test]
 fn a_life_that_adopts_and_falls_silent_is_not_given_up_early() {
     let mut world = SimulatedCluster::new();
-    // A long term: the floor for lives that were never answered has passed long ago.
+    // In a long term, the lower bound for incarnations without an acknowledged heartbeat has long expired.
     world.advance(10 * FENCE_MS);
     let id = world.one_runs();
     let answered = world.ms;
@@ -226,7 +227,7 @@ fn a_life_that_adopts_and_falls_silent_is_not_given_up_early() {
     world.members();
     world.send_beat(0);
     let (_, beat) = world.machines[0].beat.take().expect("it beats");
-    // Taken in, and the answer never leaves.
+    // The leader handles the heartbeat, but never sends the response.
     assert!(world.core.engine.heartbeat(world.now(), beat).is_some());
     world.crash(0);
     while world.attempts_of(id).len() == 1 {
@@ -237,7 +238,7 @@ fn a_life_that_adopts_and_falls_silent_is_not_given_up_early() {
     assert!(waited >= FENCE_MS + DRIFT_MS, "{waited} ms");
 }
 
-/// A planned restart: its node alone gets the time, a new leader knows of it, and it ends.
+/// The extension for a planned restart applies only to its node, survives a leader change, and expires.
 #[test]
 fn a_planned_restart_has_its_time_and_no_more() {
     for change_leader in [false, true] {

@@ -1,4 +1,4 @@
-//! Schedules in the world: a tick each second, under each overlap policy; what was missed is made good.
+//! Simulated schedules: one tick per second under each overlap policy, with catch-up of missed ticks.
 
 use proto::ScheduleId;
 use proto::schedule::{Misfire, Overlap, ScheduleOrder, ScheduleSpec};
@@ -15,7 +15,7 @@ fn named(index: usize) -> (ScheduleName, Overlap) {
 }
 
 impl SimulatedCluster {
-    /// It may be there already.
+    /// Adds a schedule, or replaces it if it exists.
     pub(super) fn add_schedule(&mut self, choice: u8) {
         let (name, overlap) = named(usize::from(choice));
         let spec = ScheduleSpec {
@@ -50,7 +50,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// No further tick comes; those that have are decided.
+    /// Pauses all schedules, and checks that all past ticks have been handled.
     pub(super) fn pause_all(&mut self) {
         for (name, _) in (0..NAMES.len()).map(named) {
             let wall_ms = self.now().wall_ms;
@@ -85,7 +85,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Between the schedule's beginning and its end every tick is one task, or was skipped for the sake of one.
+    /// Checks that every handled tick has exactly one task, or was skipped because of an overlap.
     pub(super) fn check_ticks(&self) {
         for (name, overlap) in (0..NAMES.len()).map(named) {
             let Some(schedule) = self.core.db().schedule(&name) else { continue };

@@ -26,7 +26,7 @@ impl SimulatedCluster {
         self.write(vec![id], None);
     }
 
-    /// Locks, limits, delays, and what came just before to wait for.
+    /// Decodes `choice` into rules: locks, limits, delays, or a dependency on the previous task.
     pub(super) fn rules(&self, choice: u8) -> Option<Box<Rules>> {
         let before = TaskId::from_u128((self.submitted - 1) << 64);
         let known = self.core.db().get(before).is_some();
@@ -108,7 +108,7 @@ impl SimulatedCluster {
             27 => self.part(index, b),
             24 if b.is_multiple_of(3) => self.machines[index].leaving = self.machines[index].alive,
             24 => {
-                // It gets work, and is restarted quickly enough for that to go on.
+                // The node receives work, and restarts quickly enough for that work to continue.
                 self.send_beat(index);
                 self.deliver_beat(index, false);
                 self.deliver_beat(index, false);

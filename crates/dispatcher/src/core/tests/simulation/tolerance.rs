@@ -28,7 +28,7 @@ impl SimulatedCluster {
         TaskId::from_u128(self.submitted << 64)
     }
 
-    /// Returns the reason and the remedy of `task why`.
+    /// Returns the reason and the hint of `task why`.
     pub(super) fn explanation(&self, id: TaskId) -> String {
         let why = self.core.why(self.now(), self.core.db().get(id).expect("accepted"), false);
         format!("{}: {}", why.reason, why.remedy.unwrap_or_default())

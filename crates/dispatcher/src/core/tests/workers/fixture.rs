@@ -23,7 +23,7 @@ use crate::storage::{Change, Live};
 
 pub(super) const KIND: &str = "shop.charge";
 
-/// The time after a worker's last request at which its attempts are given up: the lease and the drift.
+/// The time after a worker's last request at which its attempts are abandoned: the lease plus the drift.
 pub(super) const FENCE_MS: u64 = 31_000;
 
 pub(super) struct Leader {
@@ -52,7 +52,7 @@ impl Worker {
         Self { id: WorkerId::new(&session, name).expect("valid"), request }
     }
 
-    /// Moves an attempt from `holding` to `ends`, and returns the end for further changes.
+    /// Moves an attempt from `holding` to `ends`, and returns its outcome for further changes.
     pub(super) fn end(&mut self, attempt: AttemptId, outcome: WorkerOutcome) -> &mut WorkerEnd {
         self.request.holding.retain(|held| *held != attempt);
         self.request.ends.push(WorkerEnd {

@@ -1,4 +1,4 @@
-//! Results: their storage, their retention, and their way to dependents.
+//! Results: their storage, their retention, and their delivery to dependents.
 
 use attempts::attempt_id;
 use proto::task::{TaskSpec, TaskState};
@@ -81,7 +81,7 @@ fn no_prefix_of_a_turn_starts_a_dependent_without_its_input() {
         leader.respond(&worker).expect("due");
         leader.commit(survivors);
         leader.fail_over();
-        // The worker is slow to repeat its end.
+        // The worker is slow to repeat its outcome.
         let ends = std::mem::take(&mut worker.request.ends);
         worker.request.holding = vec![attempt_id(first, 1)];
         let mut starts = leader.sync(&mut worker).starts;

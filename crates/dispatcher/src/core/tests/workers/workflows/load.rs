@@ -1,4 +1,4 @@
-//! Many workflows at once: under leaders that lose the end of their last turn, in a full log or queue, and at rest.
+//! Many concurrent workflows: under leaders that lose the end of their last turn, in a full log or queue, and while idle.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn replay(replay: &Replay) -> Decision {
     decision
 }
 
-/// Ends an attempt as the worker's code would.
+/// Finishes an attempt as the worker's code would.
 fn execute(shop: &mut Shop, attempt: proto::AttemptId, outcome: WorkerOutcome, result_bytes: usize) {
     match shop.held[&attempt].workflow.as_deref().map(replay) {
         Some(decision) => {
@@ -140,7 +140,7 @@ fn finish_with_late_signals(shop: &mut Shop, count: usize, result_bytes: usize, 
             break;
         }
         if shop.held.is_empty() {
-            // Passes become idle in this time.
+            // Unused passes of the workflow throttle expire in this time.
             shop.pass(6_000);
         }
         if shop.held.is_empty() {
@@ -160,7 +160,7 @@ fn finish_with_late_signals(shop: &mut Shop, count: usize, result_bytes: usize, 
 
 #[test]
 fn all_admitted_workflows_finish_in_a_full_log_or_queue_and_within_a_quota() {
-    // The 64 workflows that have a pass grow by about 400 KB, whatever the budget is.
+    // The 64 workflows that hold a throttle pass grow by about 400 KB, regardless of the budget.
     for (budget, queue, quota) in [(Some(1_000_000), 100_000, None), (None, 300, None), (None, 300, Some(20))]
     {
         let mut shop = Shop::with(|settings| settings.queue_tasks_max = queue);
