@@ -10,33 +10,33 @@ use crate::options::{Control, Facts};
 use crate::store::{ReadError, StoreError};
 use crate::view::View;
 
-/// Upper bound on the operator's orders in the queue; further callers wait until one order is processed.
+/// Upper bound on the queued operator commands. Further callers wait until a command has been processed.
 pub(crate) const QUEUE_MAX: usize = 64;
 
-/// Operator's order, such as moving a service, with the channel for its answer.
+/// An operator command, such as moving a service, with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) order: VipOrder,
     pub(crate) reply: oneshot::Sender<Result<String, OrderError>>,
 }
 
-/// Error of [`Handle::order`], which carries out an operator's order.
+/// Error of [`Handle::order`], which executes an operator command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
-    /// This node is not the cluster's leader, and only the leader can carry out this order.
+    /// This node is not the cluster's leader, and only the leader can execute this command.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The order is invalid, for example because it names an unknown service. Nothing was changed.
+    /// The command is invalid, for example because it names an unknown service. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The order could not be carried out at present, for example because the coordination service does not answer. Nothing was
+    /// The command cannot be executed at present, for example because the coordination service does not respond. Nothing was
     /// changed.
     #[error("{0}")]
     NotDone(String),
-    /// It is not known whether the order was carried out, or will still be.
+    /// The outcome is unknown: the command may have been executed, or may still be.
     #[error("{0}")]
     Unknown(String),
-    /// This node is stopping, and accepts no more orders. Nothing was changed.
+    /// This node is stopping, and accepts no more commands. Nothing was changed.
     #[error("the virtual IP manager on this node is stopping")]
     Ended,
 }
@@ -60,7 +60,7 @@ impl From<&StoreError> for OrderError {
     }
 }
 
-/// Sends operator's orders to the loop that manages a node's virtual IPs, and reads its state. Clones are cheap, and dropping
+/// Sends operator commands to the loop that manages a node's virtual IPs, and reads its state. Clones are cheap, and dropping
 /// them does not stop the loop.
 #[derive(Clone, Debug)]
 pub struct Handle {
@@ -71,8 +71,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Tells the loop about the node's session with the coordination service, or that there is none. Call it whenever the session
-    /// or the node's leadership changes.
+    /// Sets the node's session with the coordination service, or `None` if it has none. Call this whenever the session or the
+    /// node's leadership changes.
     pub fn control(&self, control: Option<Control>) {
         self.control.send_replace(control);
     }
@@ -91,13 +91,14 @@ impl Handle {
         self.view.clone()
     }
 
-    /// Carries out an operator's order; returns a sentence that says what was done. `Move` and `Release` work only on the leader.
+    /// Executes an operator command, and returns a sentence that describes the result. `Move` and `Release` work only on the
+    /// leader.
     ///
     /// # Errors
     /// See [`OrderError`].
     ///
     /// # Cancel safety
-    /// The order may be carried out all the same, but its answer is lost.
+    /// The command may still be executed, but its response is lost.
     pub async fn order(&self, order: VipOrder) -> Result<String, OrderError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(Request { order, reply }).await.map_err(|_| OrderError::Ended)?;
@@ -108,7 +109,7 @@ impl Handle {
         })
     }
 
-    /// Returns whether the loop that manages the virtual IPs has ended, because of a stop or a crash.
+    /// Returns whether the loop that manages the virtual IPs has exited, because of a stop or a crash.
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
     use crate::store::Garbage;
 
-    /// "Nothing was changed" is said only where that is certain, and "not known" only where it is not.
+    /// An error reports "nothing was changed" only if that is certain, and an unknown outcome only if it is not.
     #[test]
     fn what_is_known_of_an_order_whose_write_failed() {
         let write = |source| StoreError::Write { what: "drain n1".to_owned(), source };

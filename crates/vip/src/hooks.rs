@@ -51,7 +51,7 @@ impl Moment {
 pub struct Failure {
     /// Service that was taken or released, for which the hook program should have run.
     pub service: ServiceName,
-    /// Says what failed and why, as a sentence.
+    /// The failure and its reason, as a sentence.
     pub what: String,
 }
 
@@ -96,7 +96,8 @@ impl HookRunner {
         self.programs = programs;
     }
 
-    /// Starts the hook program for `moment`, if one is configured, and returns at once. Has to be called inside a tokio runtime.
+    /// Starts the hook program for `moment`, if one is configured, and returns immediately. Has to be called inside a tokio
+    /// runtime.
     pub fn run(&mut self, service: &ServiceName, moment: Moment, addresses: &[IpNet]) {
         let Some(argv) = self.argv(service, moment, addresses) else { return };
         self.enqueue(
@@ -164,8 +165,8 @@ impl HookRunner {
         self.queues.retain(|(service, _), _| keep(service));
     }
 
-    /// Waits up to `within` until all hooks have ended, then kills those that still run. Returns whether all of them ended by
-    /// themselves.
+    /// Waits up to `within` until all hooks have finished, then kills those that still run. Returns whether all of them finished
+    /// in time.
     ///
     /// # Cancel safety
     /// Hooks that still run are killed.
@@ -251,7 +252,7 @@ mod tests {
     async fn one_after_the_other_within_a_service_and_failures_are_told() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
-        // The first one is still at work when the second is asked for.
+        // The first hook is still running when the second is queued.
         let text = format!("echo begin $* >> {0}; sleep 0.2; echo end $1 >> {0}", log.display());
         let on_take = script(dir.path(), "take", &text);
         let on_release = script(dir.path(), "release", &format!("{text}; echo no target >&2; exit 7"));

@@ -1,11 +1,11 @@
-//! What the virtual IPs of a node count.
+//! The metrics of a node's virtual IPs.
 
 use instruments::{ByName, Counter, Registry};
 use proto::vip::ServiceName;
 
 use crate::config::SERVICES_MAX;
 
-/// Counters of a node's virtual IPs. Clones count together, and the default counts for nobody.
+/// Counters of a node's virtual IPs. Clones share the counters, which are exported only after they are registered.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     conflicts: ByName<Counter>,
@@ -13,7 +13,7 @@ pub struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
-        // Services can be renamed: twice as many as there may be at a time.
+        // Services can be renamed, so the limit is twice the number that can exist at a time.
         Self { conflicts: ByName::new("service", [], 2 * SERVICES_MAX, Counter::default) }
     }
 }

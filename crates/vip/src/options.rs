@@ -20,40 +20,40 @@ use crate::net::Backend;
 pub struct Options {
     /// Name of this node in the cluster.
     pub node: NodeId,
-    /// Id of this run of the node's daemon, drawn when the daemon started.
+    /// ID of this run of the node's daemon, generated when the daemon started.
     pub incarnation: Incarnation,
     /// The node's data directory; this crate only uses `vips.json` in it.
     pub data_dir: PathBuf,
     /// Adds, removes and lists IP addresses of this machine.
     pub backend: Arc<dyn Backend>,
-    /// Reason why this node only simulates its addresses (a dry run) although the operator did not ask for that, with the remedy,
-    /// as a clause. None in all other cases.
+    /// The reason why this node runs in dry-run mode although that was not configured, with a hint, as a clause. `None` in all
+    /// other cases.
     pub why_dry: Option<String>,
-    /// Announces addresses on the network, and asks whether another machine has them.
+    /// Announces addresses on the network, and probes whether another machine has them.
     pub announcer: Arc<dyn Announcer>,
     /// Settings from the node's own configuration file. [`Handle::facts`](crate::Handle::facts) replaces them later.
     pub facts: Facts,
-    /// How often the network is asked whether another machine has an address, before this node adds it.
+    /// The policy for probing whether another machine has an address, before this node adds it.
     pub probe: ProbePolicy,
     /// Schedule by which this node announces its virtual IPs on the network.
     pub announce: AnnouncePolicy,
     /// Clock for leases and for the lifetimes of addresses. Has to be CLOCK_BOOTTIME with a real kernel, because the guard, which
     /// is a separate process, compares deadlines with that clock.
     pub clock: SharedClock,
-    /// Seed of the random numbers in ids, and in the times of announcements.
+    /// Seed of the random numbers in IDs, and in the times of announcements.
     pub rng_seed: u64,
     /// Detector that reports tasks which block a thread for too long.
     pub pulse: StallDetector,
     /// Faults that tests inject; none by default.
     pub drill: Failpoints,
-    /// Program of the guard, a separate process that removes the addresses if this one dies. Without a guard, the addresses stay
-    /// until the kernel's timers remove them. A dry run needs no guard.
+    /// The command that starts the guard, a separate process that removes the addresses if this one dies. Without a guard, the
+    /// addresses stay until the kernel's timers remove them. A dry run needs no guard.
     pub guard: Option<GuardProgram>,
-    /// The user that runs the scripts of the cluster configuration, by name or number; none = the daemon's user.
+    /// The user that runs the scripts of the cluster configuration, by name or number, or `None` for the daemon's user.
     pub script_user: Option<String>,
     /// Additional variables of the daemon's environment that those scripts do not inherit.
     pub withheld_variables: Vec<String>,
-    /// Counters of the virtual IPs; by default nobody reads them.
+    /// Counters of the virtual IPs. By default, they are not exported.
     pub metrics: crate::Metrics,
     /// Access to failsafe mode. Without it, the node holds services only under a lease.
     pub failsafe: Option<promises::Access>,
@@ -81,12 +81,12 @@ impl Facts {
 }
 
 /// The node's session with the coordination service, and its role in the cluster. The node's report and its claims to services
-/// disappear when the session ends.
+/// disappear when the session expires or is closed.
 #[derive(Clone, Debug)]
 pub struct Control {
     /// Connection to the coordination service.
     pub link: Link,
-    /// Gives the paths of the documents in the coordination service.
+    /// The paths of the documents in the coordination service.
     pub layout: Layout,
     /// Path of the document that marks this node as a member of the cluster. Without that document, the node cannot take a
     /// service.

@@ -1,4 +1,4 @@
-//! Phases of a node's virtual IPs. Each phase owns what exists only in it.
+//! Phases of a node's virtual IPs. Each phase owns the resources that exist only during it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::options::Options;
 
 pub use machine::{Cleaning, EDGES, Edge, MERMAID, Phase, PhaseId, Releasing, Serving, Stopped, Vip};
 
-/// Time that is kept free at the end of a stop, so that the loop's task can return before the stop's deadline.
+/// Time that is reserved at the end of a stop, so that the loop's task can return before the stop's deadline.
 const JOIN_RESERVE: Duration = Duration::from_millis(200);
 
 /// The running loop that manages a node's virtual IPs, with the channel that stops it.
@@ -39,7 +39,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns whether the stop succeeded: the loop ended in time, and all addresses are removed.
+    /// Returns whether the stop succeeded: the loop exited in time, and all addresses are removed.
     pub fn is_clean(&self) -> bool {
         !self.aborted && self.abandoned.is_empty()
     }
@@ -134,13 +134,13 @@ mod machine {
     }
 
     impl Vip<Serving> {
-        /// Returns a handle, which passes sessions and operator's orders to the loop and reads its state.
+        /// Returns a handle, which passes sessions and operator commands to the loop and reads its state.
         pub fn handle(&self) -> Handle {
             self.phase.core.handle.clone()
         }
 
-        /// Stops taking services, and starts to release all held services in parallel. [`finish`](Vip::finish) waits for the end,
-        /// until `within` has passed.
+        /// Stops taking services, and starts to release all held services in parallel. [`finish`](Vip::finish) waits for
+        /// completion, until `within` has passed.
         #[edge(to = Releasing)]
         pub fn release(self, within: Duration) -> Vip<Releasing> {
             let core = self.phase.core;
@@ -152,7 +152,7 @@ mod machine {
     }
 
     impl Vip<Releasing> {
-        /// Waits until the loop has ended, at most until the deadline set by [`release`](Vip::release).
+        /// Waits until the loop has exited, at most until the deadline set by [`release`](Vip::release).
         #[edge(to = Stopped)]
         pub async fn finish(self) -> Vip<Stopped> {
             let Releasing { core, deadline } = self.phase;

@@ -31,8 +31,8 @@ pub struct View {
     pub text: Arc<ConfigText>,
     /// Parsed configuration of the cluster's services.
     pub config: Arc<Config>,
-    /// Reason why this node cannot use the configuration that was applied last; none if it can. The node keeps to the last
-    /// configuration that it could use.
+    /// Reason why this node cannot use the configuration that was applied last, or `None` if it can. The node continues with the
+    /// last configuration that it could use.
     pub config_trouble: Option<String>,
     /// Services that no node can hold because of their timeouts, each with an explanation; see
     /// [`check_timing`](crate::check_timing).
@@ -43,19 +43,19 @@ pub struct View {
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// Current report of this node about itself, which may not be written to the coordination service yet.
     pub own: NodeReport,
-    /// What the coordination service stores about each service.
+    /// The documents of each service in the coordination service.
     pub services: BTreeMap<ServiceName, Documents>,
     /// Recent events on this node, oldest first; at most [`EVENTS_MAX`].
     pub events: VecDeque<VipEvent>,
 }
 
-/// What the coordination service stores about one service.
+/// The documents of one service in the coordination service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Documents {
     /// Nodes that should hold the service, best first.
     pub assignment: Option<Assignment>,
-    /// Node that holds the service; none if no node does.
+    /// Node that holds the service, or `None` if no node does.
     pub holder: Option<Holder>,
-    /// Says whether the last holder has released the service, or may still have its addresses.
+    /// Whether the last holder has released the service, or may still have its addresses.
     pub term: Option<Term>,
 }

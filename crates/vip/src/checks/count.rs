@@ -1,9 +1,9 @@
-//! Thresholds of a check: how many failures or successes in a row change its state.
+//! Thresholds of a check: the number of consecutive failures or successes that change its state.
 
 /// State of a health check on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The health check has not answered yet.
+    /// The health check has no result yet.
     Unknown,
     /// The health check passes.
     Passes,
@@ -18,13 +18,13 @@ pub(super) struct Count {
     fall: u32,
     rise: u32,
     state: State,
-    /// Number of results in a row that contradict the present state.
+    /// Number of consecutive results that contradict the current state.
     run: u32,
 }
 
 impl Count {
-    /// Creates a counter. `fall` failures in a row make a health check fail, `rise` successes in a row make it pass again; 0
-    /// counts as 1.
+    /// Creates a counter. `fall` consecutive failures make a health check fail, and `rise` consecutive successes make it pass
+    /// again. 0 counts as 1.
     pub(super) fn new(fall: u32, rise: u32) -> Self {
         Self { fall: fall.max(1), rise: rise.max(1), state: State::Unknown, run: 0 }
     }
@@ -60,7 +60,7 @@ impl Count {
 mod tests {
     use super::*;
 
-    /// `results`: `+` passes, `-` fails; `states` after each of them: `P`, `F`.
+    /// In `results`, `+` is a success and `-` a failure. `states` has the state after each result: `P` passes, `F` fails.
     #[test]
     fn rise_and_fall() {
         let rows = [

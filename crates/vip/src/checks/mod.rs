@@ -2,16 +2,17 @@
 //!
 //! ```text
 //!  configuration ──▶ Checks ── one task for each check: run, count ──▶ CheckResults ──▶ watch: each service's Fitness
-//!  interfaces ────────────────────────────────────────────────────────▶ at once
+//!  interfaces ────────────────────────────────────────────────────────▶ immediately
 //! ```
 //!
-//! Scripts run only if the node's own file permits them, and as the user that it names. A script runs in `/` with the service's name in `TASKD_VIP_SERVICE`, in
-//! its own process group, which is killed at the timeout. The last line that it prints becomes part of the reason.
+//! Scripts run only if the node configuration permits them, and as the user that it names. A script runs in `/` with the
+//! service's name in `TASKD_VIP_SERVICE`, in its own process group, which is killed at the timeout. The last line that it prints
+//! becomes part of the reason.
 //!
-//! **Invariant** a node is fit only when every check has answered and those without a weight pass. Until then it is [`Fitness::Unknown`], except that
-//! a fit node stays fit while a new check has not answered.
+//! **Invariant:** a node is healthy only when every check has a result and those without a weight pass. Until then it is
+//! [`Fitness::Unknown`], except that a healthy node stays healthy while a new check has no result.
 //!
-//! **Invariant** a check that hangs delays no other check, and never runs twice at a time.
+//! **Invariant:** a check that hangs delays no other check, and its runs never overlap.
 
 mod count;
 mod probe;
@@ -40,25 +41,25 @@ pub type Links = BTreeMap<String, Interface>;
 /// For each enabled service, whether this node may hold it.
 pub type Fitnesses = BTreeMap<ServiceName, Fitness>;
 
-/// Shortest interval of a health check, even if the configuration asks for less.
+/// Shortest interval of a health check, even if a shorter one is configured.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// Reason for the failure of a health check that is a script, on a node that does not allow scripts.
+/// The failure reason of a script check on a node that does not allow scripts.
 const NO_SCRIPTS: &str = "script checks are disabled on this node (vip.scripts)";
 
 /// Whether this node may hold a service, by its health checks and interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fitness {
-    /// At least one health check has not answered yet, so that the node must not take the service. Contains a clause that says
-    /// which one.
+    /// At least one health check has no result yet, so the node must not take the service. Contains a clause that names the
+    /// check.
     Unknown(String),
-    /// The node may hold the service: all health checks pass.
+    /// The node may hold the service: all health checks without a weight pass.
     Fit,
     /// The node must not take the service, and has to release it. Contains the reason, as a clause ("eth1 has no carrier").
     Unfit(String),
 }
 
-/// Runs the health checks of all services. Dropping this value ends the checks and kills the programs that they started.
+/// Runs the health checks of all services. Dropping this value stops the checks and kills the programs that they started.
 #[derive(Debug)]
 pub struct Checks {
     results: Arc<CheckResults>,
@@ -83,7 +84,7 @@ struct Running {
 
 impl Checks {
     /// Starts without any service; [`configure`](Self::configure) adds them. `links` should already contain the interfaces,
-    /// because a node is unfit for a service without its interface. Has to be called inside a tokio runtime.
+    /// because a node is unhealthy for a service whose interface is missing. Has to be called inside a tokio runtime.
     pub fn start(links: watch::Receiver<Arc<Links>>, stalls: StallDetector) -> Self {
         let results = Arc::new(CheckResults::new(Arc::clone(&links.borrow())));
         let mut tasks = JoinSet::new();
@@ -100,7 +101,7 @@ impl Checks {
         }
     }
 
-    /// Sets the user as whom scripts run, by name or number. None = the daemon's user. Has to be called before
+    /// Sets the user that runs scripts, by name or number, or `None` for the daemon's user. Has to be called before
     /// [`configure`](Self::configure).
     #[must_use]
     pub fn with_script_user(mut self, user: Option<String>) -> Self {
@@ -114,8 +115,8 @@ impl Checks {
         self
     }
 
-    /// Returns a receiver that says for each service whether this node may hold it. It includes a service as soon as
-    /// [`configure`](Self::configure) has returned.
+    /// Returns a receiver of this node's health for each service. It includes a service as soon as [`configure`](Self::configure)
+    /// has returned.
     pub fn fitness(&self) -> watch::Receiver<Arc<Fitnesses>> {
         self.results.fitness()
     }
@@ -129,8 +130,8 @@ impl Checks {
     /// Replaces the services whose health is checked. Health checks that did not change continue. `roles` has this node's
     /// interface for each role in the configuration.
     ///
-    /// Without `scripts`, health checks that are scripts fail without running. Whoever may change the cluster's configuration
-    /// therefore cannot run programs on every node.
+    /// Without `scripts`, health checks that are scripts fail without running. Permission to change the cluster's configuration
+    /// therefore does not allow running programs on every node.
     pub fn configure(
         &mut self,
         services: &BTreeMap<ServiceName, Service>,
@@ -170,7 +171,7 @@ impl Checks {
             rows.insert(name.clone(), Configured { places: places.collect(), checks, weighted });
         }
         old.values().flatten().for_each(|running| running.task.abort());
-        // The services go first: a result for an unknown check is lost.
+        // Configure the services first, because a result for an unknown check is discarded.
         self.results.configure(roles, rows);
         for (service, id, check, refused) in wanted {
             let (results, links, name, looked_at) =
@@ -190,16 +191,16 @@ impl Checks {
         }
     }
 
-    /// Ends all checks and kills the programs that they started.
+    /// Stops all checks and kills the programs that they started.
     ///
     /// # Cancel safety
-    /// Safe: dropping the future ends the checks as well.
+    /// Safe: dropping the future stops the checks as well.
     pub async fn finish(mut self) {
         self.tasks.shutdown().await;
     }
 }
 
-/// Watches the interfaces, so that a lost carrier makes the node unfit at once, not only when a health check runs next.
+/// Watches the interfaces, so that a lost carrier makes the node unhealthy immediately instead of at the next health check.
 async fn follow(mut links: watch::Receiver<Arc<Links>>, results: Arc<CheckResults>) {
     while links.changed().await.is_ok() {
         let links = Arc::clone(&links.borrow_and_update());
@@ -218,13 +219,13 @@ async fn run_repeatedly(
     let mut count = Count::new(check.fall, check.rise);
     loop {
         let next = Instant::now() + check.interval.max(INTERVAL_MIN);
-        // Reads the interfaces directly: `results` may learn of a change later than this task.
+        // Reads the interfaces directly, because `results` may receive a change later than this task.
         let carrier = |name: &str| probe::carrier(&links.borrow(), &results.interface(name));
         let result = runner.run(&check.probe, carrier).await;
         if count.result(result) {
             results.state(&service, id, count.state().clone());
         }
-        // A change of the carrier triggers the next run at once.
+        // A carrier change triggers the next run immediately.
         let told = async {
             match check.probe {
                 Probe::Carrier(_) if links.changed().await.is_ok() => {}
@@ -310,7 +311,7 @@ mod tests {
         assert_eq!(why, Fitness::Unfit("check \"it\": exited with code 1: broken".to_owned()));
         fs::remove_file(&bad).unwrap();
         becomes(&checks, "iscsi", fit).await;
-        // The same configuration again leaves the run alone; none ends it.
+        // An unchanged configuration does not restart the check, and removing the service stops it.
         configure(&mut checks, &all);
         assert!(fit(&checks.fitness().borrow()[&"iscsi".parse().unwrap()]));
         configure(&mut checks, &all[..1]);
@@ -345,7 +346,7 @@ mod tests {
                 )
             );
             assert!(!ran.exists());
-            // The node's file permits them from now on, and then not any more.
+            // Scripts are enabled in the node configuration, and then disabled again.
             checks.configure(&services.clone().into(), &BTreeMap::new(), true);
             becomes(&checks, "iscsi", fit).await;
             assert!(ran.exists());
@@ -358,7 +359,7 @@ mod tests {
     async fn a_script_is_killed_at_its_timeout_and_never_runs_twice_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let (began, twice) = (dir.path().join("began"), dir.path().join("twice"));
-        // The lock goes with the process that holds it.
+        // The lock is released when its process exits.
         let script = format!(
             "exec 9> {}; flock -n 9 || echo >> {}; echo >> {}; sleep 1000",
             dir.path().join("lock").display(),

@@ -18,23 +18,23 @@ use addresses::program::{self, Account, Group};
 /// Maximum length of a process name in `/proc/*/comm`.
 const COMM_BYTES: usize = 15;
 
-/// Runs one health check whenever it is told to, but never twice at the same time.
+/// Runs one health check on demand, without overlapping runs.
 #[derive(Debug)]
 pub(super) struct CheckRunner {
     service: String,
     timeout: Duration,
-    /// What the last run left behind after its timeout: a program that is not gone yet, or a search that still runs.
+    /// Work that remains from a run that timed out: a process that has not exited yet, or a blocking scan or lookup.
     busy: Option<Busy>,
     user: ScriptUser,
     withheld: Vec<String>,
 }
 
-/// User as whom scripts run.
+/// The user that runs scripts.
 #[derive(Clone, Debug)]
 enum ScriptUser {
     /// The daemon's user.
     Own,
-    /// A user who has yet to be looked up.
+    /// A user that has not been looked up yet.
     Named(String),
     Found(Account),
 }
@@ -51,7 +51,7 @@ impl CheckRunner {
         Self { service, timeout, busy: None, user: ScriptUser::Own, withheld: Vec::new() }
     }
 
-    /// Sets the user as whom scripts run, by name or number. None = the daemon's user.
+    /// Sets the user that runs scripts, by name or number, or `None` for the daemon's user.
     pub(super) fn with_user(mut self, user: Option<String>) -> Self {
         self.user = user.map_or(ScriptUser::Own, ScriptUser::Named);
         self
@@ -63,8 +63,7 @@ impl CheckRunner {
         self
     }
 
-    /// Runs the health check once. This takes little longer than the timeout at most. The error says why the check failed, as a
-    /// clause.
+    /// Runs the health check once. Each wait is limited by the timeout. The error is the reason for the failure, as a clause.
     pub(super) async fn run(
         &mut self,
         probe: &Probe,
@@ -110,7 +109,8 @@ impl CheckRunner {
 }
 
 impl CheckRunner {
-    /// Returns the user as whom scripts run; none = the daemon's user. Looks the user up until that succeeds.
+    /// Returns the user that runs scripts, or `None` for the daemon's user. The lookup is repeated on each call until it
+    /// succeeds.
     async fn account(&mut self) -> Result<Option<Account>, String> {
         let user = match &self.user {
             ScriptUser::Own => return Ok(None),
@@ -118,7 +118,7 @@ impl CheckRunner {
             ScriptUser::Named(user) => user.clone(),
         };
         let named = user.clone();
-        // The system may ask a directory service, over the network.
+        // The lookup may query a directory service over the network.
         let mut look_up = tokio::task::spawn_blocking(move || Account::find(&named));
         let found = match time::timeout(self.timeout, &mut look_up).await {
             Ok(found) => found.unwrap_or_else(|error| Err(io::Error::other(error))),
@@ -156,7 +156,7 @@ pub(super) fn carrier(links: &Links, interface: &str) -> Result<(), String> {
 /// Checks that an address can be held on the interface: the interface has a carrier, and other machines can reach the address.
 ///
 /// Other machines cannot reach an IPv6 address on a port of a bridge or bond, because the packets go to the bridge or bond, where
-/// the kernel does not answer for it. It does answer for IPv4 addresses.
+/// the kernel does not respond for it. It does respond for IPv4 addresses.
 pub(super) fn takes_address(links: &Links, interface: &str, address: IpAddr) -> Result<(), String> {
     carrier(links, interface)?;
     match links.get(interface).and_then(|link| master_name(links, link)) {
@@ -194,11 +194,12 @@ fn process(proc: &Path, name: &str) -> Result<(), String> {
     Err(format!("process {name} is not running"))
 }
 
-/// Returns whether the process in `dir` has this name. An error means that the process has ended, or is not visible to this user.
+/// Returns whether the process in `dir` has this name. An error means that the process has exited, or is not visible to this
+/// user.
 fn is(dir: &Path, name: &str) -> io::Result<bool> {
     let stat = fs::read(dir.join("stat"))?;
     let Some((comm, state)) = parse(&stat) else { return Ok(false) };
-    // A zombie does no work any more.
+    // A zombie is not running.
     if matches!(state, b'Z' | b'X') {
         return Ok(false);
     }
@@ -262,7 +263,7 @@ mod tests {
         for (name, found) in is {
             assert_eq!(process(proc.path(), name).is_ok(), found, "{name}");
         }
-        // This one, as the kernel shows it.
+        // The test's own process, in the real `/proc`.
         let me = std::env::current_exe().unwrap();
         assert_eq!(process(Path::new("/proc"), me.file_name().unwrap().to_str().unwrap()), Ok(()));
     }

@@ -1,4 +1,4 @@
-//! Results of all checks, and the fitness for each service that follows from them.
+//! The results of all checks, and the node's resulting health for each service.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::count::State;
 use super::{Fitness, Fitnesses, Links, probe};
 
-/// Id of a health check's task, by which late results of an aborted task are recognised and ignored.
+/// ID of a health check's task, by which late results of an aborted task are recognized and ignored.
 pub(super) type CheckId = u64;
 
 /// The maximum length of the reason for a weighted check's failure, which keeps a node's report within its size limit.
@@ -39,7 +39,7 @@ pub(super) struct Configured {
     pub(super) places: Vec<(String, IpAddr)>,
     /// Health checks of the service, each with the name that operators see.
     pub(super) checks: Vec<(CheckId, String)>,
-    /// The checks that change the node's priority instead of its fitness, each with its name in the node's report.
+    /// The checks that change the node's priority instead of its health, each with its name in the node's report.
     pub(super) weighted: BTreeMap<CheckId, String>,
 }
 
@@ -49,7 +49,7 @@ struct Row {
     /// Addresses of the service, each with its interface or role.
     places: Vec<(String, IpAddr)>,
     /// Health checks in the order of the configuration, each with its title and state. The first one that fails gives the reason
-    /// why the node is unfit.
+    /// why the node is unhealthy.
     checks: Vec<(CheckId, String, State)>,
     weighted: BTreeMap<CheckId, String>,
 }
@@ -79,7 +79,7 @@ impl CheckResults {
             let is_first = std::mem::replace(old, state) == State::Unknown;
             self.publish(&known);
             if is_first || known.services.get(service).is_some_and(|row| row.weighted.contains_key(&check)) {
-                // The result of `failed_checks` can change while the fitness does not.
+                // The result of `failed_checks` can change while the health does not.
                 self.fitness.send_modify(|_| {});
             }
         }
@@ -162,7 +162,7 @@ impl Known {
             return Fitness::Unfit(why);
         }
         match row.checks.iter().find(|(.., state)| *state == State::Unknown) {
-            // A check that was just added does not end a running service.
+            // A check that was just added does not release a held service.
             Some((_, title, _)) if before != Some(&Fitness::Fit) => {
                 Fitness::Unknown(format!("check \"{title}\" has no result yet"))
             }
@@ -249,10 +249,10 @@ mod tests {
         says(&results, "+");
         results.state(&iscsi(), 2, State::Fails("full".to_owned()));
         says(&results, "- check \"disk\": full");
-        // It was edited: a new run of it, and the node was unfit.
+        // Editing the check gives it a new ID, and the node was unhealthy before.
         configure(&results, &[(1, "target"), (3, "disk")]);
         says(&results, "? check \"disk\" has no result yet");
-        // The old run says something late.
+        // A late result from the old task is ignored.
         results.state(&iscsi(), 2, State::Passes);
         says(&results, "? check \"disk\" has no result yet");
         results.state(&iscsi(), 3, State::Passes);

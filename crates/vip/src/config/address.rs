@@ -7,7 +7,7 @@ use ipnet::IpNet;
 /// Parses a virtual IP with the prefix length of its network, such as `172.0.20.241/24`. The default is /32 or /128.
 ///
 /// # Errors
-/// The address cannot be a virtual IP. The error says why and what to write, as a clause that follows the key.
+/// The address cannot be a virtual IP. The error gives the reason and a hint, as a clause that follows the key.
 pub(super) fn parse(text: &str) -> Result<IpNet, String> {
     let Some(net) = network(text) else {
         return Err(format!(
@@ -39,7 +39,7 @@ pub(super) fn check_label(label: &str, address: Option<IpNet>) -> Result<(), Str
     ))
 }
 
-/// Returns why the address cannot belong to a single machine, for example because it is a multicast address; none if it can.
+/// Returns why the address cannot belong to a single machine, for example because it is a multicast address, or `None` if it can.
 fn refusal(net: &IpNet) -> Option<&'static str> {
     let address = net.addr();
     if address.is_multicast() {

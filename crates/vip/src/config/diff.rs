@@ -49,7 +49,7 @@ pub fn moved(old: &Config, new: &Config) -> Vec<Moved> {
     moved
 }
 
-/// Returns what changes if `new` replaces `old`, service by service; empty if both configurations mean the same.
+/// Returns the changes, by service, if `new` replaces `old`. The result is empty if the configurations are equivalent.
 pub fn diff(old: &Config, new: &Config) -> Vec<Change> {
     let mut changes = Vec::new();
     let names: BTreeSet<&ServiceName> = old.services.keys().chain(new.services.keys()).collect();

@@ -1,12 +1,12 @@
 //! The cluster's configuration of its virtual IPs: one text that operators apply, stored in the coordination service with a
-//! revision. Facts about a single node (its interfaces, labels and [`Hooks`]) are in that node's own file.
+//! revision. The settings of a single node (its interfaces, labels and [`Hooks`]) are in that node's configuration file.
 //!
 //! ```text
 //! text ──parse──► Config ──check──► Findings        errors and warnings that depend on the cluster's timing
 //!                    └────diff────► [Change]        what an apply would change
 //! ```
 //!
-//! [`parse()`] only needs the text, and reports all problems at once, each with its line, its key and the remedy. [`check`] also
+//! [`parse()`] only needs the text, and reports all problems together, each with its line, its key and a hint. [`check`] also
 //! needs the cluster's session timeout.
 
 mod address;
@@ -42,7 +42,7 @@ pub use sections::{ConfigErrors, Problem};
 
 pub use crate::store::TEXT_BYTES_MAX;
 
-/// Old name of [`Findings`], kept for programs that were written for the first release.
+/// Alias of [`Findings`], for compatibility with code that was written for the first release.
 #[doc(no_inline)]
 pub use findings::Findings as Verdict;
 
@@ -65,7 +65,7 @@ pub struct Config {
 pub struct Service {
     /// Addresses of the service (`vips`): from one to [`ADDRESSES_MAX`]. Each may occur only once in the whole configuration.
     pub vips: Vec<Vip>,
-    /// True if any node may hold the service (`enabled`, default true).
+    /// False if no node may hold the service (`enabled`, default true).
     pub enabled: bool,
     /// Nodes that should hold the service, best first (`preferred`). All other nodes come after these.
     pub preferred: Vec<NodeId>,
@@ -74,7 +74,7 @@ pub struct Service {
     pub priority: BTreeMap<NodeId, u8>,
     /// Labels that a node needs to hold the service (`labels`).
     pub labels: BTreeMap<String, String>,
-    /// True if the service moves back to a better node as soon as that node is fit again (`failback`, default false).
+    /// True if the service moves back to a better node as soon as that node is healthy again (`failback`, default false).
     pub failback: bool,
     /// The time for which a node must rank above the holder before the service fails back to it (`failback_delay`, default 0).
     pub failback_delay: Duration,
@@ -182,12 +182,12 @@ pub struct Check {
     pub interval: Duration,
     /// Time after which a run counts as failed (`timeout`, default 1 s).
     pub timeout: Duration,
-    /// Failures in a row that make the node unfit (`fall`, default 2).
+    /// Consecutive failures that make the node unhealthy (`fall`, default 2).
     pub fall: u32,
-    /// Successes in a row that make the node fit again (`rise`, default 2).
+    /// Consecutive successes that make the node healthy again (`rise`, default 2).
     pub rise: u32,
     /// The change of the node's priority (`weight`, default 0). A negative weight applies while the check fails, and a positive
-    /// one while it passes. Only a check with weight 0 makes the node unfit.
+    /// one while it passes. Only a check with weight 0 makes the node unhealthy.
     pub weight: i16,
     /// The nodes that run the check (`nodes`). If empty, all nodes do.
     pub nodes: Vec<NodeId>,

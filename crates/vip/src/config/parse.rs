@@ -29,7 +29,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// Parses the virtual IPs of a cluster's configuration. Its other sections are left to their own parsers.
 ///
 /// # Errors
-/// The text has problems. The error lists all of them in the order of the text, each with its line, its key and the remedy.
+/// The text has problems. The error lists all of them in the order of the text, each with its line, its key and a hint.
 pub fn parse(text: &str) -> Result<Config, ConfigErrors> {
     sections::read(text, TEXT_BYTES_MAX, |root, problems| {
         let config = take(root, problems);
@@ -40,7 +40,7 @@ pub fn parse(text: &str) -> Result<Config, ConfigErrors> {
     })
 }
 
-/// Takes the virtual IPs out of the root of a cluster's configuration. Returns those without problems.
+/// Takes the service sections from the root of a cluster's configuration. Returns the services that could be parsed.
 pub fn take(root: &mut Section<'_, '_>, problems: &mut Problems<'_>) -> Config {
     let mut config = Config::default();
     if let Some(field) = root.take("service") {
@@ -122,7 +122,8 @@ fn service(
         service.checks = list.iter().filter_map(|field| check(field, problems)).collect();
         for (n, field) in list.iter().enumerate() {
             let title = service.checks.get(n).map(Check::title);
-            // A rejected check shifts the others. The comparison can wait then, since the text has to be corrected anyway.
+            // A rejected check shifts the indexes of the others. The comparison is skipped then, because the text is invalid
+            // anyway.
             if list.len() == service.checks.len()
                 && service.checks[..n].iter().any(|earlier| Some(earlier.title()) == title)
             {

@@ -11,7 +11,7 @@ fn errors(text: &str) -> String {
     parse(text).expect_err("must be refused").to_string()
 }
 
-/// What is said of one service with these lines besides a good address.
+/// Returns the errors for a service that has a valid address and these lines.
 fn complaint(lines: &str) -> String {
     let text =
         format!("[service.a]\nvips = [{{ address = \"10.0.0.9/24\", interface = \"eth0\" }}]\n{lines}\n");
@@ -45,7 +45,7 @@ fn what_is_left_out_has_a_default() {
     assert_eq!(parse("").unwrap(), Config::default());
 }
 
-/// Both forms of a list of tables, and kinds with their own keys.
+/// Inline tables and arrays of tables are equivalent, and each kind of check has its own key.
 #[test]
 fn checks_are_read_in_both_forms() {
     let vips = r#"vips = [{ address = "10.0.0.9/24", interface = "eth0" }]"#;
@@ -73,7 +73,7 @@ fn broken_toml_is_said_with_its_lines() {
     insta::assert_snapshot!(errors("[service.a]\nvips = [\nenabled = true\n[service.b\nfailback = yes\n"));
 }
 
-/// An address is refused for a reason, and a good one is not.
+/// Valid addresses are accepted, and invalid ones are rejected with a reason.
 #[test]
 fn addresses() {
     let good = [
@@ -172,7 +172,7 @@ fn what_does_not_fit_the_cluster() {
         findings.errors.join("\n"),
         findings.warnings.join("\n")
     ));
-    // What it proposes is enough.
+    // The suggested value is sufficient.
     let repaired = text.replace("849ms", "850ms");
     assert!(check(&parse(&repaired).unwrap(), timing(4000, 2500)).errors.is_empty());
 }

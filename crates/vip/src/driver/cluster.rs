@@ -17,8 +17,8 @@ use crate::holder::timing::{check_timing, overdue_after};
 use crate::holder::{Assigned, Core, Event, ServiceLedger, Settings};
 use crate::store::{Assignment, Change, Document, FOLLOWED_MAX, Followers, Found, Holder, Store, Term};
 
-/// What the coordination service stores about one service, as last read. In each field, the outer none means that the document
-/// was not read yet on this session; the inner none means that it does not exist.
+/// The documents of one service, as last read from the coordination service. In each field, the outer `None` means that the
+/// document has not been read in this session, and the inner `None` that it does not exist.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     pub(super) assignment: Option<Option<Found<Assignment>>>,
@@ -26,10 +26,10 @@ pub(super) struct Seen {
     pub(super) term: Option<Option<Found<Term>>>,
 }
 
-/// This node's copy of what the coordination service stores about virtual IPs.
+/// This node's copy of the virtual IP documents in the coordination service.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    /// True if the cluster's configuration was read on the present session with the coordination service.
+    /// True if the cluster's configuration was read on the current session with the coordination service.
     pub(super) config_seen: bool,
     /// True if the cluster's configuration was read since the node started, on any session.
     pub(super) config_known: bool,
@@ -39,7 +39,7 @@ pub(super) struct Cluster {
     config_revision: u64,
     pub(super) config_trouble: Option<String>,
     pub(super) drained: Option<BTreeMap<NodeId, Drained>>,
-    /// Nodes that have written a report about themselves; none until the list was read.
+    /// Nodes that have written a report about themselves, or `None` until the list was read.
     pub(super) nodes: Option<BTreeSet<NodeId>>,
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     /// Nodes whose report has arrived, even if it could not be decoded.
@@ -120,8 +120,8 @@ impl Connected {
 }
 
 impl Driver {
-    /// Adopts a change of the node's session or leadership: a new session with the coordination service, its end, or another term
-    /// of leadership.
+    /// Applies a change of the node's session or leadership: a new session, the loss of the session, or another term of
+    /// leadership.
     pub(super) fn take_control(&mut self) {
         let control = self.control.borrow_and_update().clone();
         let Some(control) = control else {
@@ -158,8 +158,7 @@ impl Driver {
         self.take_term();
     }
 
-    /// Reacts to the end of the session with the coordination service: immediately removes all virtual IPs that no promise
-    /// covers.
+    /// Handles the loss of the session: immediately removes all virtual IPs that no promise covers.
     fn disconnect(&mut self) {
         self.end_placing();
         self.feed_all(&Event::Session(None));
@@ -178,8 +177,8 @@ impl Driver {
         self.audit(connection);
     }
 
-    /// After each reconnect, lists the services that this session holds according to the coordination service. The answer to this
-    /// node's last request may have been lost with the connection, so that the node holds a service without knowing it.
+    /// After each reconnect, lists the services that this session holds according to the coordination service. The response to
+    /// this node's last request may have been lost with the connection, so that the node holds a service without knowing it.
     fn audit(&mut self, connection: Option<u64>) {
         let Some(connected) = &mut self.connected else { return };
         if connection.is_none() || connection == connected.audited {
@@ -217,8 +216,8 @@ impl Driver {
         }
     }
 
-    /// Reacts when no more changes of documents arrive. Either the session with the coordination service is over, or the task
-    /// that reads the documents has crashed and is started again.
+    /// Handles the closing of the stream of document changes. Either the session has expired or was closed, or the task that
+    /// reads the documents has panicked and is restarted.
     pub(super) fn session_over(&mut self) {
         if let Some(connected) = &mut self.connected
             && connected.control.link.state().borrow().ended().is_none()
@@ -232,8 +231,8 @@ impl Driver {
         self.feed_all(&Event::Session(None));
     }
 
-    /// Applies a change, together with the reports that wait behind it. Evaluating the reports takes time for every node, so doing
-    /// that after each one would cost the square of the cluster's size.
+    /// Applies a change, together with the reports that are queued behind it. Evaluating the reports is linear in the number of
+    /// nodes, so doing that after each one would be quadratic.
     pub(super) fn changes(&mut self, first: Change) {
         let (mut next, mut reports) = (Some(first), 0);
         while let Some(Change::Report(node, document)) = next.take_if(|it| matches!(it, Change::Report(..))) {
@@ -266,7 +265,7 @@ impl Driver {
                                 self.cluster.config_revision = self.cluster.text.revision;
                                 self.cluster.config_trouble = None;
                             }
-                            // The text comes from a newer taskd, or was edited by hand.
+                            // The text comes from a newer taskd, or was edited manually.
                             Err(errors) => self.cluster.config_trouble = Some(errors.to_string()),
                         }
                     }
@@ -335,7 +334,7 @@ impl Driver {
                 self.cluster.reports.retain(|node, _| nodes.contains(node));
                 self.cluster.heard.retain(|node| nodes.contains(node));
                 if !nodes.contains(&self.options.node) {
-                    // Somebody deleted this node's report.
+                    // Another client has deleted this node's report.
                     self.written = None;
                 }
                 self.cluster.nodes = Some(nodes);
@@ -426,7 +425,7 @@ impl Driver {
         if let Mode::Stopping { .. } = self.mode {
             events.push(Event::Stop);
         }
-        // The node is unfit until its checks have answered.
+        // The node is unhealthy until its checks have results.
         events.insert(0, Event::Fitness(Some("health checks have no results yet".to_owned())));
         events.into_iter().map(|event| (service.clone(), event)).collect()
     }
@@ -440,7 +439,7 @@ impl Driver {
         }
     }
 
-    /// Forgets services that are no longer configured, once they are released and their addresses are gone.
+    /// Discards services that are no longer configured, once they are released and their addresses are gone.
     pub(super) fn retire(&mut self) {
         let Cluster { config, documents, .. } = &self.cluster;
         self.services.retain(|service, local| {

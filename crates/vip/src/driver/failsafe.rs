@@ -9,7 +9,7 @@ use super::Driver;
 use super::jobs::Job;
 use crate::holder::{ASK_INTERVAL, Event, Ticket};
 
-/// The maximum number of unanswered requests for promises. Each ends within two seconds, so this is normally not reached.
+/// The maximum number of outstanding requests for promises. Each completes within two seconds, so this is normally not reached.
 const ASKS_MAX: usize = 8;
 
 /// The schedule of the requests for promises.

@@ -1,4 +1,4 @@
-//! Background jobs of the loop: takes, releases, reports and orders.
+//! Background jobs of the loop: takes, releases, reports and operator commands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::holder::{Event, Refused, Taken, Ticket};
 use crate::net::{Address, Interface};
 use crate::store::{Holder, Release, TakeError, TakeRequest, Taken as StoreTaken};
 
-/// Upper bound on the operator's orders in progress. Further orders are refused, so that they do not pile up while the
-/// coordination service does not answer.
+/// Upper bound on the operator commands in progress. Further commands are rejected, so that they do not accumulate while the
+/// coordination service is unresponsive.
 const ORDERS_MAX: usize = 64;
 
 /// Result of a task that ran in the background, so that the loop did not have to wait for it.
@@ -27,14 +27,14 @@ pub(super) enum Job {
     Taken(ServiceName, Ticket, Box<Result<(StoreTaken, clock::Instant), Refused>>),
     /// The result of a request for promises, with the service and the tenure of each subject.
     Promised(Vec<(ServiceName, Ticket)>, promises::Promises),
-    /// The machine's addresses and interfaces; none if they could not be listed. The number says how many changes of interfaces
-    /// had been seen before, so that an outdated list can be discarded.
+    /// The machine's addresses and interfaces, or `None` if they could not be listed. The number is the count of interface
+    /// changes when the listing began, so that an outdated list can be discarded.
     Looked(u64, Option<(Vec<Address>, Vec<Interface>)>),
     Watched(Option<crate::net::Watch>),
     /// The node's report was written, or the write failed.
     Reported(Result<Box<NodeReport>, String>),
     Ordered,
-    /// Services that this session holds according to the coordination service; none if they could not be listed.
+    /// Services that this session holds according to the coordination service, or `None` if they could not be listed.
     Audited(Generation, Option<BTreeSet<ServiceName>>),
     Disowned,
 }
@@ -108,7 +108,7 @@ impl Driver {
             let request =
                 TakeRequest { service: &name, holder: &holder, assignment: version, member: &member, grace };
             let result = store.take(request).await;
-            // The grace counts from here.
+            // The takeover grace starts now.
             let acked = clock.now();
             let result = match result {
                 Ok(taken) => Ok((taken, acked)),
@@ -134,7 +134,7 @@ impl Driver {
         let (name, take, clock) = (service.clone(), self.uuid(), self.options.clock.clone());
         let on_crash = not_taken(service, ticket, "the operation panicked");
         let store = self.connected.as_ref().map(|connected| connected.store.clone());
-        // Without the old take, a release after a failure works whichever version `term` has.
+        // The old take is discarded, so that a release after a failure works with any version of `term`.
         let taken = self.services.get_mut(service).and_then(|local| local.taken.take());
         let taken = taken.filter(|taken| taken.term_version == term_version);
         self.spawn("service acquisition", on_crash, async move {
@@ -181,7 +181,7 @@ impl Driver {
         };
         let on_crash = failed("the operation panicked");
         let (Some(connected), Some(local)) = (&self.connected, self.services.get(service)) else {
-            // Without a session, the holder document is gone or about to go.
+            // Without a session, the ephemeral holder document has been deleted or soon will be.
             let job = Job::Core(
                 name,
                 Event::Released(ticket, Err(Refused::Stale("no ZooKeeper session".to_owned()))),
@@ -208,7 +208,7 @@ impl Driver {
         });
     }
 
-    /// Answers an order with the result of `call`, which runs in the background.
+    /// Responds to an operator command with the result of `call`, which runs in the background.
     pub(super) fn answer(
         &mut self,
         reply: oneshot::Sender<Result<String, OrderError>>,

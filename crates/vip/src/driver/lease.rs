@@ -25,7 +25,7 @@ impl Drop for Holding {
 }
 
 impl Driver {
-    /// Starts to renew the lease on a service that the present session has taken.
+    /// Starts to renew the lease on a service that the current session has taken.
     pub(super) fn prove(&mut self, service: &ServiceName, taken: &Taken) {
         let id = self.uuid();
         let (Some(connected), Some(local)) = (&self.connected, self.services.get_mut(service)) else {
@@ -56,7 +56,8 @@ impl Driver {
             return;
         }
         let has_ended = self.connected.as_ref().is_some_and(|it| it.state.borrow().ended().is_some());
-        // The lease can report the end of the session first. Unlike a changed `holder` or `term`, that need not end the tenure.
+        // The lease can report the loss of the session first. Unlike a changed `holder` or `term`, that need not terminate the
+        // tenure.
         if has_ended && matches!(state, LeaseState::Lost { .. }) {
             return self.session_over();
         }

@@ -1,4 +1,4 @@
-//! A service on this machine: runs its core and carries out the core's effects.
+//! A service on this machine: runs its core and executes the core's effects.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ pub(super) struct Local {
     /// Interface and address of each virtual IP of the service. Roles are already replaced by this machine's interfaces.
     pub(super) places: Vec<(String, IpNet)>,
     pub(super) hold: Option<Holding>,
-    /// Ids and versions from when this node took the service; needed to release it.
+    /// IDs and versions from when this node took the service; needed to release it.
     pub(super) taken: Option<store::Taken>,
     pub(super) announcements: Announcements,
     listeners: Vec<AbortHandle>,
@@ -155,8 +155,8 @@ impl Driver {
         }
     }
 
-    /// Passes an event to the service's state machine and carries out the actions that it asks for. Answers that are available at
-    /// once are passed on in the same way.
+    /// Passes an event to the service's state machine and executes the resulting effects. Results that are available immediately
+    /// are passed back as further events.
     pub(super) fn feed(&mut self, service: &ServiceName, event: Event) {
         let mut events = VecDeque::from([event]);
         let Some(local) = self.services.get(service) else { return };
@@ -207,12 +207,12 @@ impl Driver {
                 self.guard.handle().forget(service);
                 let entries: Vec<_> = std::mem::take(&mut local.recorded).into_iter().collect();
                 let name = service.clone();
-                // Called outside of the job: the database keeps the order of the calls, and a `Record` may follow.
+                // Called outside of the job, because the database applies changes in call order and a `Record` may follow.
                 let removed = self.db.remove(entries);
                 let on_crash = Job::Core(name.clone(), Event::Forgotten(ticket));
                 self.spawn("address record removal", on_crash, async move {
                     if let Err(error) = removed.await {
-                        // A stale entry only costs a look at the next start.
+                        // A stale entry costs only a check at the next start.
                         tracing::warn!(%error, "cannot update the address database");
                     }
                     Job::Core(name, Event::Forgotten(ticket))
@@ -289,7 +289,7 @@ impl Driver {
         }
     }
 
-    /// Writes the service's addresses to the database on disk, and has the guard process watch them. A failure of the guard is
+    /// Writes the service's addresses to the database on disk, and makes the guard process watch them. A failure of the guard is
     /// only logged, because the kernel removes the addresses too.
     fn record(&mut self, service: &ServiceName, ticket: u64) {
         let links = self.links.borrow().clone();
@@ -307,7 +307,7 @@ impl Driver {
         let now = self.options.clock.now();
         let until = now + local.remaining(now).longest();
         let name = service.clone();
-        // Called outside of the job: the database and the guard keep the order of the calls.
+        // Called outside of the job, because the database and the guard apply changes in call order.
         let (added, told) = (self.db.add(entries), self.guard.handle().hold(&name, guarded, until));
         let on_crash =
             Job::Core(name.clone(), Event::Recorded(ticket, Err("the operation panicked".to_owned())));
@@ -351,7 +351,7 @@ impl Driver {
             (self.options.clock.clone(), self.options.backend.clone(), self.options.drill.clone());
         let links = self.links.borrow().clone();
         let nothing = PutDone { written: None, end: PutEnd::OutsideLease };
-        // The guard may still know an older deadline.
+        // The guard may still have an older deadline.
         self.update_guard(service);
         let Some(local) = self.services.get_mut(service) else { return nothing };
         let fresh =
@@ -384,7 +384,7 @@ impl Driver {
                     if writer.after_write(answer, now, local.remaining(now)) == AfterWrite::Remove
                         && let Err(error) = backend.remove(link, *address)
                     {
-                        // The core tries again.
+                        // The core retries the removal.
                         tracing::warn!(%error, "cannot immediately remove an address that was added after the lease expired");
                     }
                 }

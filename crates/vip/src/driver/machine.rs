@@ -1,4 +1,4 @@
-//! Reactions to changes on this machine: interfaces, addresses, check results and the node's own file.
+//! Reactions to changes on this machine: interfaces, addresses, check results and the node configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Driver {
                     !carries(before) || before.link != link.link || before.mac != link.mac
                 })
         };
-        // The name belongs to another interface now; the disk and the guard know the old one.
+        // The name now belongs to another interface, but the database and the guard have the old index.
         let is_another = |name: &str| {
             let number = |links: &Links| links.get(name).map(|link| link.link);
             number(&links).is_some_and(|link| number(&old) != Some(link))
@@ -98,7 +98,7 @@ impl Driver {
     }
 
     /// Lists the machine's addresses and interfaces again if changes were missed, and restarts the subscription to changes if it
-    /// ended.
+    /// has closed.
     pub(super) fn look_again(&mut self) {
         if self.looking || self.look_at.is_none_or(|at| at > time::Instant::now()) {
             return;
@@ -161,7 +161,7 @@ impl Driver {
     pub(super) fn refresh_fitness(&mut self) {
         let services: Vec<_> = self.services.keys().cloned().collect();
         for service in services {
-            // Read before the fitness, so that a report never has final results with an outdated fitness.
+            // Read before the health, so that a report never combines final results with an outdated health.
             let is_ranked = self.cluster.config.services.get(&service).is_some_and(Service::is_ranked);
             let failed_checks = self.checks.failed_checks(&service).filter(|_| is_ranked);
             if let Some(local) = self.services.get_mut(&service) {
@@ -172,7 +172,7 @@ impl Driver {
         }
     }
 
-    /// Returns why this node cannot hold the service; none if it can.
+    /// Returns why this node cannot hold the service, or `None` if it can.
     fn unfit(&self, service: &ServiceName) -> Option<String> {
         let local = self.services.get(service)?;
         if let Some(trouble) = &local.timing_trouble {
@@ -187,13 +187,13 @@ impl Driver {
         match self.fitness.borrow().get(service) {
             Some(Fitness::Fit) | None => None,
             Some(Fitness::Unfit(why)) => Some(why.clone()),
-            // A check that was just added does not end a running service.
+            // A check that was just added does not release a held service.
             Some(Fitness::Unknown(_)) if holds => None,
             Some(Fitness::Unknown(why)) => Some(why.clone()),
         }
     }
 
-    /// Returns another node that really changes its addresses, if there is one; all nodes in a dry run are skipped.
+    /// Returns another node that is neither in dry-run mode nor stopping, if there is one.
     fn real_node(&self) -> Option<&proto::NodeId> {
         let real = |report: &&proto::vip::NodeReport| {
             report.node != self.options.node && report.backend == Backend::Netlink && !report.stopping
@@ -201,7 +201,7 @@ impl Driver {
         self.cluster.reports.values().find(real).map(|report| &report.node)
     }
 
-    /// Tells the state machine of each service which nodes are present, and which of them can take the service.
+    /// Sends each service's state machine the nodes that are present, and those that can take the service.
     pub(super) fn refresh_peers(&mut self) {
         let Some(drained) = self.cluster.drained.clone() else { return };
         if !self.cluster.has_all_reports() {

@@ -59,14 +59,14 @@ const NOTICES_MAX: usize = 64;
 /// to be released.
 const STOP_LOOK: Duration = Duration::from_millis(50);
 
-/// Shortest time that running hook programs get to end during a stop, even after its deadline. The longest time is `HOOKS_MOST`.
+/// Shortest time that running hooks get to finish during a stop, even after its deadline. The longest time is `HOOKS_MOST`.
 const HOOKS_LEAST: Duration = Duration::from_millis(50);
 const HOOKS_MOST: Duration = Duration::from_secs(1);
 
 /// Pause before the machine's addresses and interfaces are listed again after a failure.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What the loop has to do: hold services, or release them until a deadline.
+/// The loop's mode: holding services, or releasing them before a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Serving,
@@ -104,7 +104,7 @@ enum Notice {
     Conflict(ServiceName, Foreign),
 }
 
-/// Session with the coordination service, and everything that ends with it.
+/// A session with the coordination service, and the state that lasts only as long as the session.
 #[derive(Debug)]
 struct Connected {
     generation: Generation,
@@ -138,7 +138,7 @@ pub(crate) struct Driver {
     hooks: HookRunner,
     hook_failures: mpsc::Receiver<hooks::Failure>,
     connected: Option<Connected>,
-    /// Session that is known to be over although the node was not told of its end yet. Nothing is read until the next session.
+    /// A session that is known to have terminated, although `control` still contains it. Nothing is read until the next session.
     ended: Option<Generation>,
     cluster: Cluster,
     services: BTreeMap<ServiceName, Local>,
@@ -146,7 +146,7 @@ pub(crate) struct Driver {
     asking: Asking,
     placing: Option<Placing>,
     jobs: JoinSet<Job>,
-    /// Number of operator's orders in progress.
+    /// Number of operator commands in progress.
     orders_running: usize,
     /// Result to assume for each background task if it crashes.
     on_crash: HashMap<Id, Job>,
@@ -304,7 +304,8 @@ impl Driver {
                 if let Mode::Stopping { .. } = mode {
                     self.end_placing();
                     self.report_at = time::Instant::now();
-                    // The report goes out before the releases: a node that sees them need not leave this one its turn.
+                    // The report is written before the releases, so that a node that sees them does not wait for this node's
+                    // turn.
                     self.write_report();
                     self.feed_all(&HolderEvent::Stop);
                 }
@@ -349,7 +350,7 @@ impl Driver {
         let cores =
             self.services.values().flat_map(|local| [local.core.wake(), local.announcements.deadline()]);
         let placer = self.placing.as_ref().and_then(|placing| placing.placer.wake());
-        // The minimum keeps the loop from spinning on a deadline that waits for an answer.
+        // The minimum keeps the loop from spinning on a past deadline while a response is outstanding.
         let by_clock = cores
             .chain([placer, self.ask_due()])
             .flatten()
@@ -389,8 +390,8 @@ impl Driver {
         if time::Instant::now() >= deadline {
             return true;
         }
-        // Without a connection no release can be written. The addresses are removed all the same, and the next holder waits the
-        // grace.
+        // Without a connection, no release can be written. The addresses are still removed, and the next holder waits for the
+        // takeover grace.
         let tells = self
             .connected
             .as_ref()
@@ -400,8 +401,7 @@ impl Driver {
         self.services.values().all(done)
     }
 
-    /// Ends all tasks at the end of a stop, and removes the addresses that are still present. The report names those that could
-    /// not be removed.
+    /// Completes a stop: aborts all tasks, and removes the remaining addresses. The report names those that could not be removed.
     async fn wind_up(mut self) -> Report {
         self.requests.close();
         self.end_placing();

@@ -1,4 +1,4 @@
-//! Operators' orders, and the leader's placer.
+//! Operator commands, and the leader's placer.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{Driver, Mode};
 use crate::handle::{OrderError, Request};
 use crate::placer::{Assigned, ClusterState, Event, Known, Order, RunningPlacer};
 
-/// Placer of the present term of leadership: decides which nodes should hold each service. Exists only while this node is the
+/// Placer of the current term of leadership: decides which nodes should hold each service. Exists only while this node is the
 /// leader.
 #[derive(Debug)]
 pub(super) struct Placing {
@@ -20,8 +20,8 @@ pub(super) struct Placing {
     pub(super) placer: RunningPlacer,
 }
 
-/// Returns what is stored about each service, as input for the leader's decisions. None until everything was read, or while the
-/// configuration cannot be used.
+/// Returns the stored state of each service, as input for the leader's decisions. Returns `None` until everything was read, and
+/// while the configuration cannot be used.
 fn known(
     cluster: &Cluster,
     ledger: Option<&SharedLedger>,
@@ -49,7 +49,7 @@ fn known(
 }
 
 impl Driver {
-    /// Starts to assign services to nodes when this node becomes the leader, and ends that with its term of leadership.
+    /// Starts the placer when this node becomes the leader, and stops it when the term of leadership is over.
     pub(super) fn take_term(&mut self) {
         let term = self.connected.as_ref().and_then(|connected| connected.control.term.clone());
         let token = term.as_ref().map(|term| term.token);
@@ -81,7 +81,7 @@ impl Driver {
         }
     }
 
-    /// Processes the end of a write by which this node, as the leader, assigned a service to nodes.
+    /// Processes the result of a write by which this node, as the leader, assigned a service to nodes.
     pub(super) fn placed(&mut self, event: Event) {
         let now = self.options.clock.now();
         self.with_state(|placer, state| placer.heard(now, state, event));
@@ -155,7 +155,8 @@ impl Driver {
     }
 }
 
-/// Tells an operator who has just drained `node` which services it still holds, as far as this node (`me`) knows.
+/// Returns the message for an operator who has just drained `node`: the services that it still holds, as far as this node (`me`)
+/// knows.
 fn aftermath(cluster: &Cluster, me: &NodeId, node: &NodeId) -> String {
     let holds = |seen: &Seen| {
         let holder = seen.holder.as_ref().and_then(Option::as_ref);

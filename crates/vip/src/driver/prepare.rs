@@ -1,4 +1,4 @@
-//! Start-up: removes the addresses of an earlier incarnation before the node joins.
+//! Startup: removes the addresses of an earlier incarnation before the node joins.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::local_db::LocalDb;
 use crate::net::{BackendKind, Watch};
 use crate::options::Options;
 
-/// Upper bound on the time for removing old addresses when the daemon starts.
+/// Upper bound on the time for listing the kernel's addresses during the cleanup at startup.
 const CLEAN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Everything that the loop needs to start, such as the open database and the machine's interfaces.

@@ -15,7 +15,8 @@ use crate::net::BackendKind;
 use crate::options::Options;
 use crate::view::{Documents, View};
 
-/// Minimum time between two writes of this node's report. A change that affects which node can hold a service is written at once.
+/// Minimum time between two writes of this node's report. A change that affects which node can hold a service is written
+/// immediately.
 const REPORT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Pause after this node's report could not be written.
@@ -93,14 +94,14 @@ impl Driver {
         }
     }
 
-    /// Returns when this node's changed report has to be written, if that was not possible at once.
+    /// Returns when this node's changed report has to be written, if that was not possible immediately.
     pub(super) fn report_due(&self) -> Option<time::Instant> {
         let waits = self.connected.is_some() && self.ended.is_none() && !self.writing;
         (waits && self.written.as_ref() != Some(&self.view.borrow().own)).then_some(self.report_at)
     }
 
-    /// Writes this node's report if it changed: at once if other nodes' decisions depend on the change, otherwise at most every
-    /// `REPORT_PAUSE`.
+    /// Writes this node's report if it changed: immediately if other nodes' decisions depend on the change, otherwise at most
+    /// every `REPORT_PAUSE`.
     pub(super) fn write_report(&mut self) {
         if self.writing || self.ended.is_some() || (!self.dirty && self.report_due().is_none()) {
             return;

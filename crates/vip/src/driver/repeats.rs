@@ -21,7 +21,7 @@ impl RepeatFilter {
         true
     }
 
-    /// Forgets the last warning after a success, so that the next one is logged at once.
+    /// Clears the last warning after a success, so that the next one is logged immediately.
     pub(super) fn over(&mut self) {
         self.0 = None;
     }

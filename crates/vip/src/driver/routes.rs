@@ -15,7 +15,7 @@ impl Driver {
     pub(super) fn write_routes(&mut self, service: &ServiceName, valid_s: u32) {
         let links = self.links.borrow().clone();
         let Some(local) = self.services.get_mut(service) else { return };
-        // A missing interface makes the node unfit.
+        // A missing interface makes the node unhealthy.
         let resolve = |route: &config::Route| {
             let link = links.get(self.options.facts.interface(&route.interface))?.link;
             Some(Route::new(route.to, route.via, link, route.metric))
@@ -24,7 +24,7 @@ impl Driver {
         for source in local.definition.addresses() {
             let routes = local.definition.routes.iter().filter(|route| route.source == source);
             let mut routes: Vec<_> = routes.filter_map(resolve).collect();
-            // A direct route can be what makes a gateway reachable.
+            // Direct routes are added first, because a gateway may be reachable only through one.
             routes.sort_by_key(|route| route.via.is_some());
             let written = self.options.backend.set_routes(source, &routes, valid_s);
             error = error.or(written.err().map(|error| error.to_string()));

@@ -1,12 +1,12 @@
-//! A node's decisions about a service: a core without IO. [`Event`]s go in, [`Effect`]s come out; each event carries its time.
+//! A node's decisions about a service: a core without I/O, which receives [`Event`]s with their times and returns [`Effect`]s.
 //!
 //! `core` follows the service's documents and decides when to take it (`core::turn`). Once the service is taken, `core::tenure`
 //! waits, probes, adds the addresses, holds them and releases the service. `writer` writes the addresses, `timing` computes their
 //! lifetimes. For failsafe mode, the core reads and updates the node's ledger of promises directly. A simulation
-//! (`src/tests/takeover`) runs three of these cores against a modelled coordination service, network and kernel, and checks after
+//! (`src/tests/takeover`) runs three of these cores against a modeled coordination service, network and kernel, and checks after
 //! every step that no two kernels have an address.
 //!
-//! **Invariant** every state but the resting one has a deadline ([`Core::wake`]), at which [`Event::Tick`] moves it on.
+//! **Invariant:** every state except the idle one has a deadline ([`Core::wake`]), at which [`Event::Tick`] advances it.
 
 mod core;
 mod ledger;
@@ -37,14 +37,14 @@ use crate::store::Term;
 /// The interval between requests for promises. Several requests may fail before a promise expires.
 pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Number of a session with the coordination service. Whatever the node knew under an earlier session no longer counts.
+/// Number of a session with the coordination service. State that was read in an earlier session is invalid.
 pub(crate) type Session = u64;
 
-/// Number of a request, by which its answer is recognised.
+/// Number of a request, which identifies its response.
 pub(crate) type Ticket = u64;
 
-/// Draws the numbers of requests, for all services of a node. If a service is removed and configured again, an answer to an old
-/// request is therefore never mistaken for the answer to a new one.
+/// Allocates request numbers for all services of a node. If a service is removed and configured again, the response to an old
+/// request is therefore never mistaken for the response to a new one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tickets(Arc<AtomicU64>);
 
@@ -57,7 +57,7 @@ impl Tickets {
 /// The nodes that should hold a service, as read from the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Assigned {
-    /// Version of the assignment's document. A node can take the service only if this version is still the present one.
+    /// Version of the assignment's document. A node can take the service only if this version is still the current one.
     pub(crate) version: i32,
     /// Number of the transaction that wrote the assignment. A later assignment has a higher number, even if the document was
     /// deleted in between.
@@ -66,14 +66,14 @@ pub(crate) struct Assigned {
     pub(crate) order: Vec<NodeId>,
 }
 
-/// Facts about a service that this node has just taken.
+/// The result of successfully taking a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// Random id of the request by which the node took the service.
+    /// Random ID of the request by which the node took the service.
     pub(crate) take: Uuid,
     /// Time at which the request for the service was sent. The lease counts from here.
     pub(crate) sent: Instant,
-    /// Time at which the node learned that it has the service. Waiting for the previous holder's addresses counts from here.
+    /// Time at which the take was acknowledged. The wait for the previous holder's addresses starts here.
     pub(crate) acked: Instant,
     /// Version of the service's document `term` after this node took the service; needed to release it.
     pub(crate) term_version: i32,
@@ -97,70 +97,71 @@ pub(crate) struct PromiseWanted {
 pub(crate) enum Refused {
     /// A precondition no longer holds: nothing was written, and a retry would not help.
     Stale(String),
-    /// The outcome is unknown, or the coordination service did not answer: a retry may help.
+    /// The outcome is unknown, or the coordination service did not respond: a retry may help.
     Failed(String),
 }
 
 /// Result of writing a service's addresses to the kernel, after [`Effect::Put`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PutDone {
-    /// Time of the latest write and the longest lifetime written, in seconds; none if nothing was written.
+    /// Time of the latest write and the longest lifetime written, in seconds, or `None` if nothing was written.
     pub(crate) written: Option<(Instant, u32)>,
     pub(crate) end: PutEnd,
 }
 
-/// Says whether all addresses of a service were written to the kernel, or why not.
+/// Whether all addresses of a service were written to the kernel, or why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PutEnd {
     /// Success: the addresses are in the kernel.
     Done,
-    /// The lease and the promise are over, or end too soon for an address with a lifetime of one second, the shortest.
+    /// The lease and the promise have expired, or expire too soon for the shortest address lifetime, one second.
     OutsideLease,
-    /// The kernel refused an address.
+    /// The kernel rejected an address.
     Refused(String),
 }
 
 /// Event for the state machine of a service, [`Core`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// The session with the coordination service began, or ended (none).
+    /// A session with the coordination service began, or was lost (`None`).
     Session(Option<Session>),
     /// The session's connection was restored (true) or lost. A session begins connected.
     Connected(bool),
     /// The time after a renewal of the lease at which the next one is overdue; see [`timing::overdue_after`].
     OverdueAfter(Duration),
-    /// The list of nodes that should hold the service changed; none if there is no list.
+    /// The service's assignment changed. Contains `None` if it does not exist.
     Assigned(Option<Assigned>),
-    /// The service has another holder: its node, and whether this node's present session is the holder. None if no node holds the
-    /// service.
+    /// The service's holder changed. Contains its node and whether this node's current session is the holder, or `None` if the
+    /// service is vacant.
     Holder(Option<(NodeId, bool)>),
-    /// The service's document `term` changed, which says whether the last holder released the service. Contains the document's
-    /// version too.
+    /// The service's `term` document, which records whether the last holder released the service, changed. Includes the
+    /// document's version.
     Term(Option<(i32, Term)>),
     /// The other nodes' reports changed: the nodes `present`, those of them `able` to take the service (not drained), and whether
     /// this node is drained.
     Peers { present: BTreeSet<NodeId>, able: BTreeSet<NodeId>, drained: bool },
-    /// The node's fitness changed: the reason why it cannot hold the service, or none.
+    /// The node's health changed. Contains the reason why it cannot hold the service, if any.
     Fitness(Option<String>),
     /// The configured takeover grace changed: the time that a new holder waits if the previous one did not release the service.
     Grace(Duration),
-    /// Answer to [`Effect::Take`], [`Effect::Retake`] or [`Effect::Resume`]: whether this node has the service now.
+    /// The result of [`Effect::Take`], [`Effect::Retake`] or [`Effect::Resume`]: whether this node has the service now.
     Taken(Ticket, Result<Taken, Refused>),
     /// The state of the lease on the service changed.
     Lease(LeaseState),
-    /// The coordination service confirmed the lease, which now ends `remaining` from now. The confirming request was sent at `sent`.
+    /// The coordination service confirmed the lease, which now expires `remaining` from now. The confirming request was sent at
+    /// `sent`.
     LeaseExtended { sent: Instant, remaining: Duration },
     /// The result of a request for promises for this [tenure](Core::wanted_promise): the time until which all nodes have promised.
     Promised(Ticket, Result<Instant, Denial>),
-    /// Answer to [`Effect::Record`]: the addresses are in the database on disk, and the guard process watches them.
+    /// The result of [`Effect::Record`]: the addresses are in the database on disk, and the guard process watches them.
     Recorded(Ticket, Result<(), String>),
-    /// Answer to [`Effect::Forget`]: the database on disk contains no address of the service any more.
+    /// The result of [`Effect::Forget`]: the database on disk contains no address of the service any more.
     Forgotten(Ticket),
-    /// Answer to [`Effect::Probe`]: another machine that has one of the service's addresses, if there is one.
+    /// The result of [`Effect::Probe`]: another machine that has one of the service's addresses, if there is one.
     Probed(Ticket, Result<Option<Foreign>, String>),
-    /// Answer to [`Effect::Put`]: whether the addresses are in the kernel now.
+    /// The result of [`Effect::Put`]: whether the addresses are in the kernel now.
     Put(PutDone),
-    /// Answer to [`Effect::Remove`]: whether the addresses are gone from the kernel.
+    /// The result of [`Effect::Remove`]: whether the addresses are gone from the kernel.
     Removed(Result<(), String>),
     /// An address disappeared from the kernel, removed by another program.
     Vanished(String),
@@ -170,40 +171,42 @@ pub(crate) enum Event {
     Overwritten(String),
     /// Another machine claims one of the addresses.
     Conflict(Foreign),
-    /// An interface of the service appeared, or has its carrier back.
+    /// An interface of the service appeared, or regained its carrier.
     LinkUp,
     /// The configuration changed the service's addresses or interfaces.
     Redefined,
-    /// Answer to [`Effect::Release`]: whether the release was written to the coordination service.
+    /// The result of [`Effect::Release`]: whether the release was written to the coordination service.
     Released(Ticket, Result<(), Refused>),
-    /// The node stops: release the service and take nothing any more.
+    /// The node is stopping: release the service and do not take it again.
     Stop,
     /// The deadline of [`Core::wake`] has passed.
     Tick,
 }
 
-/// Action that the state machine of a service asks for. `Put` and `Remove` are carried out at once, and answered before any other
-/// event; all other answers come later.
+/// An action that a service's state machine requests. `Put` and `Remove` are executed immediately, and their results precede any
+/// other event. All other results arrive later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Take the service, if the list of nodes that should hold it still has this version. If this node does not release the
     /// service, the next holder has to wait at least for `grace`.
     Take { ticket: Ticket, version: i32, grace: Duration },
-    /// Take the service again to record the shorter `grace`, if its `term` still has this version. Answered by [`Event::Taken`].
+    /// Take the service again to record the shorter `grace`, if its `term` still has this version. The result is
+    /// [`Event::Taken`].
     Retake { ticket: Ticket, term_version: i32, grace: Duration },
-    /// Take the service again in the present session, if its `term` still belongs to the latest take. Answered by [`Event::Taken`].
+    /// Take the service again in the current session, if its `term` still belongs to the latest take. The result is
+    /// [`Event::Taken`].
     Resume(Ticket),
     /// Keep the lease on the service alive, by regular requests to the coordination service.
     KeepLease(Taken),
     /// Stop renewing the lease on the service.
     DropLease,
-    /// Write the service's addresses to the database on disk, and have the guard process watch them.
+    /// Write the service's addresses to the database on disk, and make the guard process watch them.
     Record(Ticket),
     /// Remove the service's addresses from the database on disk, and from those that the guard process watches.
     Forget(Ticket),
-    /// Ask the network whether another machine has one of the service's addresses.
+    /// Probe whether another machine has one of the service's addresses.
     Probe(Ticket),
-    /// Add the service's addresses to the kernel, or renew their lifetimes. The lifetimes end before another node, which waits
+    /// Add the service's addresses to the kernel, or renew their lifetimes. The lifetimes expire before another node, which waits
     /// for `grace`, may add the addresses.
     Put { grace: Duration },
     /// Remove all addresses of the service from the kernel.

@@ -11,7 +11,7 @@ const FAILSAFE_DENIED: &str = "cannot keep the addresses in failsafe mode: ";
 const LAPSED: &str = "the lease was not renewed in time; removing the addresses until it is renewed";
 const LOST: &str = "lost the service: ";
 
-/// The reason why a tenure ends when the holder learns of a later one.
+/// The reason why a tenure is abandoned when the holder detects a later one.
 pub(crate) const SUPERSEDED: &str = "another node has acquired it since";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) enum Note<'a> {
     Denied(&'a str),
     /// The holder removes its addresses, because it has neither a lease nor a promise.
     Lapsed,
-    /// The tenure has ended without a release, for this reason.
+    /// The tenure was lost without a release, for this reason.
     Lost(&'a str),
 }
 

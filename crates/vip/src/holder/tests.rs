@@ -1,4 +1,4 @@
-//! What a core does step by step, where the simulation only sees that it harms nobody.
+//! Step-by-step tests of a core's behavior, of which the simulation checks only the safety.
 
 mod failsafe;
 
@@ -32,7 +32,7 @@ fn settings() -> Settings {
     }
 }
 
-/// A core of n1, whose turn it is, at 10 s.
+/// Returns the core of n1, which is first in the assignment.
 fn first_in_line(settings: Settings) -> Core {
     let mut core = Core::new(settings, GRACE);
     let present: BTreeSet<_> = [node("n1")].into();
@@ -69,7 +69,7 @@ fn taken() -> Taken {
     Taken { take: Uuid::from_u128(1), sent, acked, term_version: 3, wait: Duration::ZERO, grace: GRACE }
 }
 
-/// It holds the service, whose addresses it put at 10.1 s.
+/// Returns a core that holds the service and added its addresses at 10.1 s.
 fn holding() -> Core {
     holding_with(settings())
 }
@@ -100,7 +100,7 @@ fn whoever_waits_for_the_service_does_not_wait_for_the_disk() {
     let [Effect::Forget(forget), Effect::Release { ticket, free: true, .. }] = steps[..] else {
         panic!("{effects:?}")
     };
-    // It ends when both are done.
+    // The core is finished only when both have completed.
     core.step(Event::Released(ticket, Ok(())), at(11_020));
     assert!(!core.is_finished(), "its disk still names the address");
     core.step(Event::Forgotten(forget), at(11_060));
@@ -169,7 +169,7 @@ fn whoever_has_just_released_it_is_not_waited_for() {
     assert!(!takes_at_once(by("n3")), "n1 has its turn first");
     assert!(!takes_at_once(Term::Held { node: node("n1"), take: Uuid::nil(), grace: GRACE }));
 
-    // Who released it last may be the one that is to have it again.
+    // A newer assignment may return the service to the node that released it last.
     let unfit = |core: &mut Core| core.step(Event::Fitness(Some("a check fails".into())), at(9_000));
     let mut core = follower(by("n1"));
     unfit(&mut core);
@@ -200,7 +200,7 @@ fn an_answer_to_a_core_that_is_no_more_says_nothing_to_its_successor() {
     let settings = settings();
     let mut old = first_in_line(settings.clone());
     let of_old = ticket(&old.step(Event::Holder(None), at(10_000)));
-    // The service was removed from the configuration, and is there again.
+    // The service was removed from the configuration and added again.
     let mut new = first_in_line(settings);
     let of_new = ticket(&new.step(Event::Holder(None), at(10_000)));
     assert_eq!(new.step(Event::Taken(of_old, Ok(taken())), at(10_000)), []);
@@ -227,7 +227,7 @@ fn an_address_that_went_with_its_interface_was_removed_by_nobody() {
 #[test]
 fn a_lease_that_outlives_the_longest_lifetime_has_its_addresses_written_again_without_a_probe() {
     let mut core = holding();
-    // Proved once, at 11 s, until 40 s.
+    // The lease is renewed once, at 11 s, until 40 s.
     let mut effects =
         core.step(Event::LeaseExtended { sent: at(11_000), remaining: Duration::from_secs(29) }, at(11_000));
     let (mut written, mut now) = (Vec::new(), at(11_000));

@@ -1,27 +1,27 @@
 //! Lifetimes of addresses in the kernel.
 //!
 //! ```text
-//!   sent           now        lease ends            another node may add the address, at the earliest
+//!   sent           now        lease expires         another node may add the address, at the earliest
 //! ───┼──────────────┼─────────────┼───────────────────────────────┼───────▶
 //!    │ last committed probe       │                               │
 //!    ├──────── T − margin ────────┤◀─────── takeover grace ──────▶│
 //!                   ├─────────── valid_s ───────────┤◀── 1.1 s ──▶│
-//!                                                   └─ the kernel looks at most about a second later
+//!                                                   └─ the kernel removes it at most about a second later
 //! ```
 //!
 //! `valid_s = min(10, ⌊sent + (T − margin) − now + grace − 1.1 s⌋)`; below 1 nothing is written.
 //!
-//! A successor's take is committed after the old `holder` document has gone, so after its session and its lease ended. The
-//! successor adds the addresses no earlier than `grace` after that. The 1.1 s are the kernel's delay, measured, plus 0.1 s for
-//! [`PUT_LATE_MAX`] and clock drift: the kernel checks the expiries of all addresses about once a second (addresses of 3 s were
-//! removed after 3.04–3.32 s, the second of two addresses of 2 s after 2.98 s, none early).
+//! A successor's take is committed after the old `holder` document was deleted, and thus after its session and its lease expired.
+//! The successor adds the addresses no earlier than `grace` after that. The 1.1 s are the kernel's delay, measured, plus 0.1 s
+//! for [`PUT_LATE_MAX`] and clock drift: the kernel checks the expiries of all addresses about once a second (addresses of 3 s
+//! were removed after 3.04–3.32 s, the second of two addresses of 2 s after 2.98 s, none early).
 //!
-//! Linux timers get coarser with their duration, by up to an eighth of it: a lifetime of 18 s ended up to 2.15 s late, while one
-//! of 10 s ends less than a second late at every tick rate in use (100 to 1000 Hz). Hence [`VALID_MAX_S`]. A longer lease loses
-//! nothing by it: the holder writes the addresses again after half of the lifetime.
+//! Linux timers get coarser with their duration, by up to an eighth of it: a lifetime of 18 s expired up to 2.15 s late, while
+//! one of 10 s expires less than a second late at every tick rate in use (100 to 1000 Hz). Hence [`VALID_MAX_S`]. This does not
+//! shorten a longer lease, because the holder writes the addresses again after half of the lifetime.
 //!
-//! In failsafe mode, the same formula applies to the end of a promise, with a grace of at most [`SERVICE_GRACE`]. Every other node
-//! waits that long after its promise has expired.
+//! In failsafe mode, the same formula applies to the end of a promise, with a grace of at most [`SERVICE_GRACE`]. Every other
+//! node waits that long after its promise has expired.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(crate) const REFRESH_MIN: Duration = Duration::from_millis(500);
 /// because the kernel removes addresses with longer lifetimes too late. `remaining` is the rest of the node's lease, `grace` the
 /// time that the next holder waits.
 ///
-/// Returns none if the address must not be written, because the lease is over or the lifetime would be below 1 s, the kernel's
+/// Returns `None` if the address must not be written, because the lease is over or the lifetime would be below 1 s, the kernel's
 /// shortest.
 pub fn valid_s(remaining: Duration, grace: Duration) -> Option<u32> {
     if remaining.is_zero() {
@@ -67,7 +67,7 @@ pub(crate) struct Remaining {
 }
 
 impl Remaining {
-    /// Returns the time until the authority ends.
+    /// Returns the time until the authority expires.
     pub(crate) fn longest(self) -> Duration {
         self.lease.max(self.promise)
     }
@@ -84,18 +84,18 @@ pub(crate) fn overdue_after(term: Duration, period: Duration) -> Duration {
     period + (term.saturating_sub(period) / 3).max(RTT_MAX)
 }
 
-/// Says whether an address was written to the kernel in time.
+/// Whether an address was written to the kernel in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteCheck {
     /// The write was fast enough, so that the address has the right lifetime.
     InTime,
     /// The write came too late after the clock was read, so that the kernel may keep the address too long. Write it again.
     TooLate,
-    /// The lease ended during the write, so that the address has to be removed.
+    /// The lease expired during the write, so that the address has to be removed.
     LeaseOver,
 }
 
-/// Checks a write of an address that took `took`, from reading the clock to the kernel's answer. `remaining` is the rest of the
+/// Checks a write of an address that took `took`, from reading the clock to the kernel's response. `remaining` is the rest of the
 /// lease after the write.
 pub(crate) fn check_write(took: Duration, remaining: Duration) -> WriteCheck {
     if remaining.is_zero() {
@@ -126,9 +126,9 @@ pub struct ThinTiming {
      the session timeout"
 )]
 pub struct TimingRefusal {
-    /// Session timeout: time after which the coordination service ends the session of a silent node.
+    /// Session timeout: time after which the coordination service expires the session of an unresponsive node.
     pub timeout: Duration,
-    /// Time by which a lease ends before its session can time out.
+    /// Time by which a lease expires before its session can time out.
     pub margin: Duration,
     /// Takeover grace of the service: the time that a new holder waits if the previous one did not release the service.
     pub grace: Duration,
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn lifetimes() {
-        // (left of the lease, grace, lifetime)
+        // (remaining lease, grace, lifetime)
         let rows = [
             (1900, 2000, Some(2)),
             (1900, 3000, Some(3)),
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn timings() {
-        // (T, margin, grace, the least lifetime; None: refused)
+        // (T, margin, grace, the shortest lifetime or `None` if rejected)
         let rows = [
             (4000, 2100, 2000, Some(2)),
             (4000, 2100, 1000, Some(1)),
@@ -277,13 +277,13 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is left: when the kernel has removed it, the lease's end plus the grace is not over.
+        /// For any remaining lease, the kernel removes the address before the lease and the grace have elapsed.
         #[test]
         fn the_kernel_is_done_in_time(
             remaining in 0_u64..40_000, grace in 0_u64..60_000, late in 0_u64..=50, hz in prop::sample::select(vec![100, 250, 300, 1000_u32]),
         ) {
             if let Some(valid) = valid_s(ms(remaining), ms(grace)) {
-                // Other addresses keep it from looking for a second.
+                // Other addresses can delay the kernel's expiry check by a second.
                 let looks = kernel_late(valid, hz).max(KERNEL_SLACK - PUT_LATE_MAX);
                 let gone = ms(late) + Duration::from_secs(valid.into()) + looks;
                 prop_assert!(gone <= ms(remaining + grace));
@@ -291,7 +291,7 @@ mod tests {
             }
         }
 
-        /// What is accepted can be held, also at the slowest answer that counts; what is refused cannot.
+        /// Timeouts are accepted exactly if the addresses can be held at the slowest tolerated response.
         #[test]
         fn what_is_accepted_can_be_held(timeout in 0_u64..20_000, margin in 0_u64..20_000, grace in 0_u64..20_000) {
             let left = ms(timeout).saturating_sub(ms(margin)).saturating_sub(RTT_MAX);
@@ -299,7 +299,7 @@ mod tests {
             prop_assert_eq!(check_timing(ms(timeout), ms(margin), ms(grace)).is_ok(), held.is_some());
         }
 
-        /// More lease or more grace is never less time.
+        /// A longer lease or grace never shortens the lifetime.
         #[test]
         fn it_is_monotonic(remaining in 0_u64..20_000, grace in 0_u64..20_000, more in 0_u64..3000) {
             let before = valid_s(ms(remaining), ms(grace));

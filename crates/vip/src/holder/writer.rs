@@ -1,9 +1,9 @@
-//! Writes addresses inside a lease or a promise. The caller carries out each [`Step`] and reads the clock and the lease before and
+//! Writes addresses inside a lease or a promise. The caller executes each [`Step`] and reads the clock and the lease before and
 //! after it.
 //!
 //! Residual risk: a process that is stopped exactly between reading the clock and the system call, and continues after its lease
 //! and the grace, has the address for the microseconds until its very next call removes it. It announces nothing in between, and
-//! neither does the kernel. Linux creates an address that a renewal does not find, whatever the flags say, so a late renewal
+//! neither does the kernel. Linux creates an address that a renewal does not find, regardless of the flags, so a late renewal
 //! cannot be made harmless.
 
 use std::time::Duration;
@@ -14,10 +14,10 @@ use failpoints::{Bug, Failpoints};
 use super::timing::{Remaining, WriteCheck, check_write};
 use super::{PutDone, PutEnd};
 
-/// Number of times that an address may be written too late before the attempt is given up.
+/// Number of times that an address may be written too late before the attempt is abandoned.
 const TRIES_MAX: u32 = 3;
 
-/// What the caller of [`AddressWriter`] has to do next.
+/// The next action for the caller of [`AddressWriter`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Write the address at `index` with a lifetime of `valid_s` seconds.
@@ -26,12 +26,12 @@ pub(crate) enum Step {
     Done(PutDone),
 }
 
-/// What to do with the address that was just written.
+/// The action for the address that was just written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterWrite {
-    /// Keep the address, and ask for the next step.
+    /// Keep the address, and request the next step.
     Continue,
-    /// Remove the address at once, because the lease ended during the write.
+    /// Remove the address immediately, because the lease expired during the write.
     Remove,
 }
 
@@ -71,7 +71,7 @@ impl AddressWriter {
             Some(valid_s) if self.tries < TRIES_MAX => {
                 self.before = now;
                 self.tries += 1;
-                // The address counts as written from here on, whatever the kernel answers.
+                // The address counts as written from here on, regardless of the kernel's response.
                 let known = self.written.map_or(0, |(_, known)| known);
                 self.written = Some((now, known.max(valid_s)));
                 Step::Write { index: self.index, valid_s }
@@ -80,7 +80,7 @@ impl AddressWriter {
         }
     }
 
-    /// Processes the kernel's answer to the write of an address. `now` and `remaining` have to be read just after the answer.
+    /// Processes the kernel's response to the write of an address. `now` and `remaining` have to be read just after the response.
     pub(crate) fn after_write(
         &mut self,
         answer: Result<(), String>,
@@ -131,7 +131,7 @@ mod tests {
     fn a_pause_between_the_clock_and_the_kernel_is_made_good() {
         let mut writer = writer(1);
         assert_eq!(writer.next(at(0), left(1900)), Step::Write { index: 0, valid_s: 2 });
-        // Still inside the lease, but 2 s from here are too long: written again, for less.
+        // The lease is still valid, but 2 s from now is too long, so the address is rewritten with a shorter lifetime.
         assert_eq!(writer.after_write(Ok(()), at(1500), left(400)), AfterWrite::Continue);
         assert_eq!(writer.next(at(1500), left(400)), Step::Write { index: 0, valid_s: 1 });
         assert_eq!(writer.after_write(Ok(()), at(1501), left(399)), AfterWrite::Continue);

@@ -1,4 +1,4 @@
-//! Diagnosis of one service: its state in one sentence, and the remedy.
+//! Diagnosis of one service: its state in one sentence, and a hint.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::store::Term;
 use crate::view::{Documents, View};
 
 /// Each node in the list of a service's successors waits this much longer than the one before it, as in `holder::core::turn`.
-/// Used to tell operators when a successor takes the service.
+/// Used to report when a successor takes the service.
 const SUCCESSION_STEP: Duration = Duration::from_millis(300);
 
-/// Everything from which the state of one service is explained to operators.
+/// The inputs for explaining the state of one service to operators.
 pub(super) struct StatusInput<'a> {
     pub(super) view: &'a View,
     pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
     leader: Option<&'a NodeId>,
     pub(super) name: &'a ServiceName,
-    /// Configuration of the service; none if it is no longer configured.
+    /// Configuration of the service, or `None` if it is no longer configured.
     pub(super) config: Option<&'a Service>,
     pub(super) documents: Documents,
 }
@@ -31,12 +31,12 @@ pub(super) struct StatusInput<'a> {
 /// State of a service, explained to operators.
 pub(super) struct Diagnosis {
     pub(super) state: ServiceState,
-    /// The explanation: one sentence, without a full stop.
+    /// The explanation: one sentence, without a final period.
     pub(super) words: String,
-    /// True if an operator should look at the service.
+    /// True if the service needs an operator's attention.
     pub(super) is_trouble: bool,
     pub(super) remedy: Option<String>,
-    /// The command by which an operator follows the remedy, if it is one. The remedy contains it.
+    /// The command in the hint, if the hint has one.
     pub(super) command: Option<String>,
 }
 
@@ -66,8 +66,8 @@ impl<'a> StatusInput<'a> {
         self.documents.assignment.as_ref().map(|found| found.order.as_slice()).unwrap_or_default()
     }
 
-    /// Returns the leader's reason for choosing these nodes. None if the reason is out of date, because it says that no node can
-    /// hold the service, but the first one does now.
+    /// Returns the leader's reason for choosing these nodes. Returns `None` if the reason is outdated: it states that no node is
+    /// eligible, but the first node now holds the service.
     pub(super) fn reason(&self) -> Option<Reason<'_>> {
         let assignment = self.documents.assignment.as_ref()?;
         let holder = self.documents.holder.as_ref().map(|holder| &holder.node);
@@ -91,7 +91,7 @@ impl<'a> StatusInput<'a> {
         obstacle(&input, self.name, node)
     }
 
-    /// Returns why `node` cannot hold the service, as a clause that names the node; none if it can.
+    /// Returns why `node` cannot hold the service, as a clause that names the node, or `None` if it can.
     fn unfit(&self, node: &NodeId) -> Option<String> {
         let (obstacle, drained) = (self.obstacle(node)?, &self.view.drained);
         let words = || format!("{node} {}", obstacle.clause_for(self.config, node));
@@ -125,7 +125,8 @@ impl<'a> StatusInput<'a> {
         })
     }
 
-    /// Returns, for each node with a report that cannot hold the service, the reason. Nodes that report the same share a sentence.
+    /// Returns the reason for each node that has a report and cannot hold the service. Nodes with the same reason share a
+    /// sentence.
     fn obstacles(&self) -> Vec<String> {
         let mut alike: Vec<(&str, Vec<&NodeId>)> = Vec::new();
         let mut others = Vec::new();
@@ -181,7 +182,7 @@ impl<'a> StatusInput<'a> {
         })
     }
 
-    /// Returns further facts for an operator who asks why the service is where it is.
+    /// Returns further details that explain the service's placement to an operator.
     pub(super) fn background(&self, diagnosis: &Diagnosis) -> Vec<String> {
         let mut more = Vec::new();
         if diagnosis.state == ServiceState::Disabled {
@@ -236,7 +237,7 @@ impl<'a> StatusInput<'a> {
     }
 }
 
-/// Explains the state of a service in one sentence, and says whether an operator should look at it.
+/// Explains the state of a service in one sentence, and determines whether it needs an operator's attention.
 pub(super) fn diagnose(input: &StatusInput<'_>) -> Diagnosis {
     let holder = input.documents.holder.as_ref().map(|holder| &holder.node);
     match (input.config, holder) {
@@ -484,7 +485,7 @@ fn has_labels(report: &NodeReport, config: &Service) -> bool {
     config.labels.iter().all(|(key, value)| report.labels.get(key) == Some(value))
 }
 
-/// Returns what operators can do about another machine, with the hardware address `mac`, that uses a virtual IP.
+/// Returns a hint about another machine, with the hardware address `mac`, that uses a virtual IP.
 fn evict(mac: &str, meanwhile: &str) -> String {
     format!(
         "find the machine with MAC address {mac} (use `ip neigh` on its network, or the switch's MAC \
@@ -492,7 +493,7 @@ fn evict(mac: &str, meanwhile: &str) -> String {
     )
 }
 
-/// Says what these nodes have reported.
+/// Formats a reason that these nodes have reported.
 fn on(nodes: &[&NodeId], why: &str) -> String {
     let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     format!("on {}, {why}", and(&names))

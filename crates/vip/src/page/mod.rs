@@ -15,7 +15,7 @@ use proto::vip::{Backend, NodeReport, ServiceName, ServiceState, ServiceView, Vi
 use self::diagnosis::{Diagnosis, StatusInput};
 use crate::view::View;
 
-/// Returns the status of all virtual IPs as this node sees them. `leader` is the present leader, if the node knows it.
+/// Returns the status of all virtual IPs as this node sees them. `leader` is the current leader, if the node knows it.
 pub fn page(view: &View, leader: Option<&NodeId>) -> VipPage {
     let reports = reports(view);
     let services: Vec<_> = services(view).map(|service| describe(view, &reports, leader, service)).collect();
@@ -30,7 +30,7 @@ pub fn page(view: &View, leader: Option<&NodeId>) -> VipPage {
     }
 }
 
-/// Explains why a service is where it is, and what would change that; none if there is no such service.
+/// Explains a service's placement and what would change it. Returns `None` if there is no such service.
 pub fn why(view: &View, leader: Option<&NodeId>, service: &ServiceName) -> Option<VipWhy> {
     services(view).find(|known| *known == service)?;
     let reports = reports(view);
@@ -44,21 +44,21 @@ pub fn why(view: &View, leader: Option<&NodeId>, service: &ServiceName) -> Optio
 /// A problem of a service, as `cluster status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// The problem in words.
+    /// A description of the problem.
     pub words: String,
-    /// What an operator can do about it.
+    /// A hint that describes how an operator can fix the problem.
     pub remedy: Option<String>,
-    /// The command of the remedy, if it can be typed anywhere. The remedy contains it.
+    /// The command in the hint, if it can be run on any node.
     pub command: Option<String>,
 }
 
-/// Returns the problems of virtual IPs, each with its remedy, and notes. [`findings`] has the remedies' commands too.
+/// Returns the problems of virtual IPs, each with its hint, and notes. [`findings`] also returns the commands in the hints.
 pub fn troubles(view: &View, leader: Option<&NodeId>) -> (Vec<(String, Option<String>)>, Vec<String>) {
     let (found, notes) = findings(view, leader);
     (found.into_iter().map(|trouble| (trouble.words, trouble.remedy)).collect(), notes)
 }
 
-/// Returns what `cluster status` shows of virtual IPs: problems, each with its remedy, and notes.
+/// Returns the virtual IP part of `cluster status`: problems, each with its hint, and notes.
 pub fn findings(view: &View, leader: Option<&NodeId>) -> (Vec<Trouble>, Vec<String>) {
     let reports = reports(view);
     let down = services(view).filter_map(|service| {
@@ -181,7 +181,7 @@ fn notes(
     notes
 }
 
-/// Returns a note if this node does not understand the applied configuration.
+/// Returns a note if this node cannot parse the applied configuration.
 fn not_followed(view: &View) -> Option<String> {
     let (node, revision) = (&view.node, view.text.revision);
     view.config_trouble
@@ -189,7 +189,7 @@ fn not_followed(view: &View) -> Option<String> {
         .map(|trouble| format!("{node} is ignoring configuration revision {revision}: {trouble}"))
 }
 
-/// Returns a note that names the nodes that only simulate their addresses (a dry run), with the reasons; none if there are none.
+/// Returns a note that names the nodes in dry-run mode, with the reasons, if there are any.
 fn dry_run(reports: &BTreeMap<NodeId, NodeReport>) -> Option<String> {
     let is_dry = |report: &NodeReport| report.backend == Backend::DryRun && report.unreadable.is_none();
     let dry: Vec<_> = reports.iter().filter(|(_, report)| is_dry(report)).collect();

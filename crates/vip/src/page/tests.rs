@@ -1,4 +1,4 @@
-//! Every situation that people are told of, one after the other: `snapshots/` is there to be read.
+//! Every situation that the status pages describe. The files in `snapshots/` show the resulting text.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -43,7 +43,7 @@ fn report(name: &str, phase: LocalPhase) -> NodeReport {
     }
 }
 
-/// n1 holds iscsi; n2 and n3 follow; n2 is asked.
+/// Returns the view of n2, in which n1 holds `iscsi` and n2 and n3 are its successors.
 fn held() -> View {
     let vip =
         Vip { address: "172.0.20.241/24".parse().unwrap(), interface: "storage".to_owned(), label: None };
@@ -83,7 +83,7 @@ fn held() -> View {
     }
 }
 
-/// Nobody has taken it; n1 is gone without a release.
+/// Returns a view in which the service has no holder, because n1 has failed without releasing it.
 fn vacant() -> View {
     let mut view = held();
     view.reports.remove(&node("n1"));
@@ -95,7 +95,7 @@ fn documents(view: &mut View) -> &mut Documents {
     view.services.get_mut(&iscsi()).unwrap()
 }
 
-/// Changes what a node says; this node's own report too.
+/// Changes a node's report, including `own` if it is the view's node.
 fn says(view: &mut View, name: &str, change: impl FnOnce(&mut NodeReport)) {
     let report = view.reports.get_mut(&node(name)).unwrap();
     change(report);
@@ -152,7 +152,7 @@ impl Texts {
             }
             let why = why(view, leader.as_ref(), &service.service).unwrap();
             assert_eq!((why.state, &why.remedy), (service.state, &service.remedy));
-            // The state is said before it.
+            // The reason is printed after the state, so it starts in lowercase.
             let first = &why.reasons[0];
             assert!(first.starts_with(char::is_lowercase), "{what}: {first}");
             for reason in &why.reasons {
@@ -342,8 +342,7 @@ fn a_service_that_nobody_knows_has_no_reasons() {
     assert_eq!(why(&held(), None, &"nfs".parse().unwrap()), None);
 }
 
-/// What `cluster status` looks at: troubles are those of services that are down or blocked, and of those alone that
-/// people can do something about.
+/// A service has a problem for `cluster status` only if it is down or blocked, and each problem has a hint.
 #[test]
 fn trouble_always_comes_with_a_remedy() {
     let mut view = held();
@@ -356,7 +355,7 @@ fn trouble_always_comes_with_a_remedy() {
     }
 }
 
-/// What `cluster status` says besides what is down.
+/// Covers the findings of `cluster status` other than services that are down.
 #[test]
 fn a_revision_that_is_not_understood_is_trouble_and_a_drained_node_a_note() {
     let mut view = held();

@@ -1,14 +1,14 @@
-//! Placements as a table that can be checked by eye.
+//! Placement test cases, as a readable table.
 //!
 //! ```text
-//! nodes      n1            fit                  n1:unfit, n1:drained, n1:stopping, n1:dry, n1:site=a (a label), n1:unfit=ab (for those),
-//!                                               n1:unreadable
-//! services   a             no wishes            a[n1,n2] preferred · a{g} spread group · a+ failback · a/site=a label · a! disabled
-//! standing   a@n1          n1 holds it          a~n1 nobody holds it, it is assigned to n1 · a@n1>n2 n1 holds it, a later assignment
-//!                                               says n2 · a@n1<n2 the assignment says n2, n1 took it since
-//!            a-n1          n1 lost it lately    a%n1 n1 was ordered to release it, a#n1 also if nobody else can have it · a=n1 an
-//!                                               operator moves it there
-//! order      a:n1,n2       n1 is to hold it, n2 follows; a: nobody
+//! nodes      n1            healthy              n1:unfit, n1:drained, n1:stopping, n1:dry, n1:site=a (a label), n1:unreadable,
+//!                                               n1:unfit=ab (only for services a and b)
+//! services   a             no preferences       a[n1,n2] preferred · a{g} spread group · a+ failback · a/site=a label · a! disabled
+//! standing   a@n1          n1 holds it          a~n1 no holder, assigned to n1 · a@n1>n2 n1 holds it, a later assignment
+//!                                               names n2 · a@n1<n2 the assignment names n2, n1 has taken it since
+//!            a-n1          n1 lost it recently  a%n1 an operator released it from n1 · a#n1 the same, with no other eligible node ·
+//!                                               a=n1 an operator moves it to n1
+//! order      a:n1,n2       n1 should hold it, and n2 is its successor · a: no node
 //! ```
 
 use super::*;
@@ -130,7 +130,7 @@ pub(crate) fn plain_service() -> Service {
     }])
 }
 
-/// Cluster for tests, with everything from which nodes are chosen for services.
+/// A test cluster with all inputs of a placement.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TestCluster {
     pub(crate) config: Config,
@@ -158,7 +158,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Gives service `a` the priorities of n1 and n2 and the weighted checks `x` and `y`. `failures` has words like `n1:x`.
+    /// Gives service `a` the priorities of n1 and n2 and the weighted checks `x` and `y`. `failures` has entries like `n1:x`.
     pub(crate) fn weigh(&mut self, priorities: [u8; 2], weights: [i16; 2], failures: &str) {
         let check = |(name, weight): (&str, i16)| Check {
             name: Some(name.to_owned()),

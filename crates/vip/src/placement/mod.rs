@@ -2,23 +2,24 @@
 //!
 //! The rules, in this order:
 //!
-//! 1. A node is *eligible* if it is present, not stopping, not drained, not kept off by an order, has the service's labels,
-//!    and is listed in its `priority`, if it has one. It is *fit* if it also reports no obstacle. Dry runs count only if no real node is fit.
-//! 2. An operator's move wins, if its target is fit.
-//! 3. A fit holder keeps the service. Only a service with `failback` moves to a better node: one that is earlier among the
+//! 1. A node is *eligible* if it is present, not stopping, not drained, not excluded by an operator's release command, has the
+//!    service's labels, and is listed in its `priority`, if it has one. It is *healthy* if it also reports no obstacle. Dry runs
+//!    count only if no real node is healthy.
+//! 2. An operator's move wins, if its target is healthy.
+//! 3. A healthy holder keeps the service. Only a service with `failback` moves to a better node: one that is earlier among the
 //!    preferred nodes and no worse for the spread, or one that its spread group does not use yet.
-//! 4. A service without a place gets the best fit node: one that did not just lose it, that its spread group does not use yet
+//! 4. An unplaced service gets the best healthy node: one that did not just lose it, that its spread group does not use yet
 //!    (decided for the whole group, so that no service takes the only node another one can have), earlier among the preferred
 //!    nodes, with fewer services, then the first by name.
-//! 5. A node that was ordered to release a service while another one could take it comes last for a while. If it gets the service
-//!    back, it releases it as soon as another node is fit.
+//! 5. A node that was commanded to release a service while another one could take it comes last for a while. If it gets the
+//!    service back, it releases it as soon as another node is healthy.
 //! 6. Spread and hold-down are soft: with fewer nodes than services in a group, services share a node, and a node that just lost
-//!    a service gets it back if no other is fit.
+//!    a service gets it back if no other is healthy.
 //!
 //! In these rules, a node with a higher effective priority counts as earlier among the preferred nodes.
 //!
-//! The successors are the other eligible nodes in the order of rule 4, fit or not. Each successor checks the reports of the nodes
-//! ahead of it, so that a flapping health check causes no write.
+//! The successors are the other eligible nodes in the order of rule 4, healthy or not. Each successor checks the reports of the
+//! nodes ahead of it, so that a flapping health check causes no write.
 
 pub(crate) mod priority;
 mod table;
@@ -69,7 +70,7 @@ impl std::fmt::Display for Reason<'_> {
     }
 }
 
-/// Everything that is known when nodes are chosen for services.
+/// The inputs for choosing nodes for services.
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a> {
     /// The cluster's configuration, as last applied.
@@ -78,27 +79,27 @@ pub struct Input<'a> {
     pub nodes: &'a BTreeMap<NodeId, NodeReport>,
     /// Nodes that an operator has drained, so that they hold no service.
     pub drained: &'a BTreeMap<NodeId, Drained>,
-    /// Present holder and restrictions of each service. A service without an entry is new.
+    /// Current holder and restrictions of each service. A service without an entry is new.
     pub standings: &'a BTreeMap<ServiceName, Standing>,
 }
 
-/// Present holder of one service, and restrictions on which node gets it next.
+/// Current holder of one service, and restrictions on which node gets it next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Node that holds the service; none if no node does.
+    /// Node that holds the service, or `None` if no node does.
     pub holder: Option<NodeId>,
-    /// Nodes that should hold the service according to the present assignment, best first.
+    /// Nodes that should hold the service according to the current assignment, best first.
     pub order: Vec<NodeId>,
-    /// True while the holder is asked to release the service, so that the first node of `order` can take it.
+    /// True while the assignment requires the holder to release the service, so that the first node of `order` can take it.
     pub moving: bool,
     /// Nodes that recently lost or released the service. They get it only if no other node can hold it.
     pub passed_over: BTreeSet<NodeId>,
-    /// Nodes that an operator recently ordered to release the service. They get it back only after all other nodes.
+    /// Nodes from which an operator recently released the service. They rank after all other nodes.
     pub put_last: BTreeSet<NodeId>,
-    /// Nodes that an operator recently ordered to release the service although no other node could take it. They do not get it
-    /// back for a while.
+    /// Nodes from which an operator recently released the service although no other node could take it. They are temporarily
+    /// ineligible.
     pub kept_off: BTreeSet<NodeId>,
-    /// Node to which an operator's order moves the service.
+    /// Node to which an operator command moves the service.
     pub move_to: Option<NodeId>,
     /// The nodes to which the service must not fail back yet. They can still take it if the holder fails.
     pub delayed: BTreeSet<NodeId>,
@@ -117,8 +118,8 @@ impl Standing {
 pub struct Placement {
     /// Node that should hold the service, then its successors. Empty if no node may have it.
     pub order: Vec<NodeId>,
-    /// Reason for the choice of nodes, as a sentence for operators. Leaves out details that change by themselves, because every
-    /// change of the reason is written to the coordination service.
+    /// Reason for the choice of nodes, as a sentence for operators. Omits volatile details, because every change of the reason is
+    /// written to the coordination service.
     pub why: String,
 }
 
@@ -135,7 +136,7 @@ pub enum Obstacle {
     Drained,
     /// The node lacks a label that the service requires, or is not listed in its priorities.
     Unlabelled,
-    /// An operator recently ordered the node to release the service, which no other node could take.
+    /// An operator recently released the service from the node, and no other node could take it.
     KeptOff,
     /// The node reports a reason why it cannot hold the service, or has not finished the service's health checks.
     Unfit,
@@ -148,7 +149,7 @@ pub fn place(input: &Input<'_>) -> BTreeMap<ServiceName, Placement> {
     table::PlacementTable::new(input).settle()
 }
 
-/// Returns why `node` cannot have `service`; none if it can.
+/// Returns why `node` cannot have `service`, or `None` if it can.
 pub fn obstacle(input: &Input<'_>, service: &ServiceName, node: &NodeId) -> Option<Obstacle> {
     own_obstacle(input, service, node).or_else(|| {
         let is = |node: &NodeId, kind| input.nodes.get(node).is_some_and(|report| report.backend == kind);

@@ -38,7 +38,7 @@ fn any_services() -> impl Strategy<Value = Config> {
     btree_map(names, one, 1..=5).prop_map(|services| Config { services })
 }
 
-/// Generates a node's report for tests: whether the node is fit for each service, is stopping, is a dry run, and has a label.
+/// Generates a node's report for tests: whether the node is healthy for each service, is stopping, is a dry run, and has a label.
 fn any_report() -> impl Strategy<Value = (Vec<bool>, bool, bool, bool)> {
     let weighted = prop::bool::weighted;
     (vec(weighted(0.75), 5), weighted(0.1), weighted(0.15), weighted(0.6))
@@ -103,7 +103,7 @@ fn any_cluster() -> impl Strategy<Value = TestCluster> {
         })
 }
 
-/// Returns the nodes that are fit to hold the service. Nodes in a dry run count only if no real node is fit.
+/// Returns the nodes that are healthy for the service. Nodes in a dry run count only if no real node is healthy.
 fn fit<'a>(cluster: &'a TestCluster, name: &ServiceName) -> BTreeSet<&'a NodeId> {
     let input = cluster.input();
     let of = |kind| {
@@ -115,7 +115,7 @@ fn fit<'a>(cluster: &'a TestCluster, name: &ServiceName) -> BTreeSet<&'a NodeId>
     if real.is_empty() { of(Backend::DryRun) } else { real }
 }
 
-/// Returns the fit nodes that were not ordered to release the service; all fit nodes if there are no others.
+/// Returns the healthy nodes from which no operator has released the service, or all healthy nodes if there are none.
 fn welcome<'a>(cluster: &'a TestCluster, name: &ServiceName) -> BTreeSet<&'a NodeId> {
     let fit = fit(cluster, name);
     let Some(standing) = cluster.standings.get(name) else { return fit };
@@ -161,7 +161,7 @@ proptest! {
         }
     }
 
-    /// A node that was ordered to release a service gets it back only if no other node can have it.
+    /// A node from which an operator released a service gets it back only if no other node can hold it.
     #[test]
     fn whoever_was_ordered_to_release_it_holds_it_only_if_nobody_else_can(cluster in any_cluster()) {
         for (name, placement) in cluster.place() {

@@ -9,7 +9,7 @@ use super::priority::Ranking;
 use super::{Input, NAMED_MAX, Obstacle, Placement, Standing, own_obstacle, why};
 use crate::config::Service;
 
-/// Says how the node of a service was chosen.
+/// The way in which the node of a service was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// An operator moved the service to the node.
@@ -26,12 +26,12 @@ pub(super) struct Row<'a> {
     pub(super) service: &'a Service,
     pub(super) standing: &'a Standing,
     pub(super) ranking: Ranking<'a>,
-    /// Nodes that could have the service if they were fit, dry runs included.
+    /// Nodes that could have the service if they were healthy, dry runs included.
     pub(super) eligible: Vec<&'a NodeId>,
-    /// Nodes that are fit to hold the service. Nodes in a dry run count only if no real node is fit.
+    /// Nodes that are healthy for the service. Nodes in a dry run count only if no real node is healthy.
     pub(super) fit: BTreeSet<&'a NodeId>,
-    /// Fit nodes from which one is chosen. Nodes that recently lost or released the service are left out, and so are nodes that
-    /// an operator ordered to release it, unless no other node is fit.
+    /// The healthy nodes from which one is chosen. Excludes nodes that recently lost or released the service, including at an
+    /// operator's request, unless no other node is healthy.
     choices: BTreeSet<&'a NodeId>,
     pub(super) head: Option<&'a NodeId>,
     pub(super) origin: Origin,
@@ -43,7 +43,7 @@ impl Row<'_> {
         self.ranking.rank(node)
     }
 
-    /// Returns whether an operator ordered the node to release the service, and another node can take it now.
+    /// Returns whether an operator released the service from the node, and another node can take it now.
     fn gives_way(&self, node: &NodeId) -> bool {
         let last = &self.standing.put_last;
         last.contains(node) && self.fit.iter().any(|other| !last.contains(*other))
@@ -224,8 +224,8 @@ impl<'a> PlacementTable<'a> {
     }
 
     /// Moves services to better nodes until no move helps. Each step lowers the number of pairs of services that share a node
-    /// within a spread group, or keeps that number and moves services to nodes that they prefer. It therefore ends, and running
-    /// it again changes nothing.
+    /// within a spread group, or keeps that number and moves services to nodes that they prefer. It therefore terminates, and
+    /// running it again changes nothing.
     fn improve(&mut self) {
         while self.step() || self.swap() {}
     }

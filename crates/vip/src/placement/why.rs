@@ -8,7 +8,7 @@ use super::table::{Origin, PlacementTable, Row};
 use super::{NOBODY, Obstacle, obstacle};
 use crate::config::Service;
 
-/// Explains why a preferred node was not chosen: an operator ordered it to release the service while another node could take it.
+/// Explains why a preferred node was not chosen: an operator released the service from it while another node could take it.
 const LAST: &str = "recently released it on request and is ranked last";
 
 impl Obstacle {
@@ -22,7 +22,7 @@ impl Obstacle {
         }
     }
 
-    /// Returns the obstacle in words, as a clause that follows the node's name.
+    /// Describes the obstacle, as a clause that follows the node's name.
     pub(crate) fn clause(self) -> &'static str {
         match self {
             Self::Absent => "is unavailable",

@@ -83,7 +83,7 @@ impl ServiceMemory {
         }));
     }
 
-    /// Returns the time until which a promise keeps the assignment unchanged, unless an operator has asked for a change.
+    /// Returns the time until which a promise keeps the assignment unchanged, unless an operator has requested a change.
     fn kept_until(
         &self,
         now: Instant,
@@ -98,7 +98,7 @@ impl ServiceMemory {
         (!is_requested && known.assignment.is_some()).then_some(until)
     }
 
-    /// Returns when to write the leader's choice of nodes for a service; none if the present assignment says the same.
+    /// Returns when to write the leader's choice of nodes for a service, or `None` if the current assignment matches it.
     fn when(
         &mut self,
         (began, now): (Instant, Instant),
@@ -111,7 +111,7 @@ impl ServiceMemory {
             return Some(When::Since(*self.wanted_since.get_or_insert(now)));
         }
         let Some(assigned) = &known.assignment else {
-            // Not every node has checked the new service yet, and the first one that did need not be the best.
+            // Not every node has evaluated the new service yet, and the first one to do so need not be the best.
             let looked =
                 |report: &proto::vip::NodeReport| report.stopping || report.services.contains_key(name);
             let all = !input.nodes.is_empty() && input.nodes.values().all(looked);
@@ -119,7 +119,7 @@ impl ServiceMemory {
             return Some(if all { When::Now } else { When::Since(since) });
         };
         if known.term.is_none() {
-            // Somebody deleted the term. No node can take the service without it.
+            // The term was deleted externally. No node can take the service without it.
             return Some(When::Now);
         }
         let stands = &assigned.document;

@@ -1,9 +1,9 @@
-//! The leader's placer: writes the assignments that [`place`](crate::placement::place) wants. A core without IO: [`Event`]s go in
-//! with the time and the present [`ClusterState`], [`Effect`]s come out.
+//! The leader's placer: writes the assignments that [`place`](crate::placement::place) computes. It is a core without I/O, which
+//! receives [`Event`]s with the time and the current [`ClusterState`], and returns [`Effect`]s.
 //!
 //! ```text
 //!                    ┌──────── the wanted order differs from the assignment ──────────────────────┐
-//!                    │ at once: a move, drain or failback, a new configuration, a new holder      │
+//!                    │ immediately: a move, drain or failback, a new configuration, a new holder  │
 //!   as wanted ───────┤ after SETTLE: the holder fails, and a successor can take the service       ├──▶ writing ──▶ as wanted
 //!                    │ after SETTLE: only the successors or the reason differ                     │      │ failed
 //!                    └────────────────────────────────────────────────────────────────────────────┘      └─▶ again, later
@@ -13,18 +13,18 @@
 //! # Invariants
 //!
 //! - Nothing is written before the configuration, the reports, the drained nodes and every service's documents have been read
-//!   once: a leader that knows nothing moves nothing.
+//!   once, so incomplete state never causes a move.
 //! - A new leader keeps the decisions of the previous one. It writes an assignment only if its order is not the wanted one, and
-//!   leaves a service on the node that took it under the present assignment.
-//! - Takeovers belong to the successors. While one of them can take the service, the leader waits [`SETTLE`], since its write
-//!   would make their takes fail.
+//!   leaves a service on the node that took it under the current assignment.
+//! - The successors perform takeovers. While one of them can take the service, the leader waits [`SETTLE`], since its write would
+//!   make their takes fail.
 //! - A service that this node has promised to its holder in failsafe mode is reassigned only at an operator's request.
 //! - Without a change, nothing is written.
 //! - Every wait has a deadline: [`Placer::wake`].
 //!
-//! Hold-downs and orders are kept in memory. A new leader derives the hold-downs from the nodes' reports: a node that became idle
-//! recently is passed over for the rest of the time. Of the orders, it only sees the assignments that were written for them.
-//! A failback delay starts again under a new leader.
+//! Hold-downs and operator commands are kept in memory. A new leader derives the hold-downs from the nodes' reports: a node that
+//! became idle recently is passed over for the rest of the time. Of the commands, it sees only the assignments that were written
+//! for them. A failback delay starts again under a new leader.
 
 mod decide;
 mod orders;
@@ -49,8 +49,8 @@ use crate::handle::OrderError;
 use crate::placement::{Input, Standing};
 use crate::store::{Assignment, Removal, Term};
 
-/// Time that a service's successors get to take it by themselves, before the leader gives it to another node. The leader also
-/// waits this long before it corrects an outdated list of successors.
+/// Time that a service's successors get to take it without a new assignment, before the leader assigns it to another node. The
+/// leader also waits this long before it corrects an outdated list of successors.
 pub(crate) const SETTLE: Duration = Duration::from_secs(2);
 
 /// Time for which a new leader does not choose other nodes for a service without a holder. After an outage all nodes return at
@@ -59,22 +59,22 @@ pub(crate) const SETTLE: Duration = Duration::from_secs(2);
 pub(crate) const RETURNING: Duration = Duration::from_secs(5);
 
 /// Upper bound on the time that a holder gets to release a service that should move to another node. After that the holder keeps
-/// the service, if it is fit.
+/// the service, if it is healthy.
 pub(crate) const MOVE_MAX: Duration = Duration::from_secs(10);
 
-/// Time after which an operator's order is answered even if its goal is not reached.
+/// Time after which an operator command gets a response even if its goal is not reached.
 pub(crate) const ORDER_MAX: Duration = Duration::from_secs(5);
 
-/// Time after which the leader stops waiting for the end of a write, and after that for the written document to be read back.
+/// Time after which the leader stops waiting for a write to complete, and then for the written document to be read back.
 const WRITE_MAX: Duration = Duration::from_secs(10);
 
 /// Pause before the leader repeats a failed write.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Upper bound on the operator's orders that wait until a new leader has read the cluster's state.
+/// Upper bound on the operator commands that wait until a new leader has read the cluster's state.
 const ORDERS_MAX: usize = 64;
 
-/// Number of an operator's order, by which its answer is recognised.
+/// Number of an operator command, which identifies its response.
 pub(crate) type OrderId = u64;
 
 /// Everything that the leader knows when it assigns services to nodes. Exists only once everything was read, and not while the
@@ -96,13 +96,13 @@ pub(crate) struct ClusterState<'a> {
 }
 
 impl<'a> ClusterState<'a> {
-    /// Returns the input for choosing nodes, with the present holder and restrictions of each service.
+    /// Returns the input for choosing nodes, with the current holder and restrictions of each service.
     fn input(&self, standings: &'a BTreeMap<ServiceName, Standing>) -> Input<'a> {
         Input { config: self.config, nodes: self.nodes, drained: self.drained, standings }
     }
 }
 
-/// What the coordination service stores about one service. A document that cannot be decoded counts as missing, except for
+/// The documents of one service in the coordination service. A document that cannot be decoded counts as missing, except for
 /// `term`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Known {
@@ -110,7 +110,7 @@ pub(crate) struct Known {
     pub(crate) assignment: Option<Assigned>,
     /// Node that holds the service, and the number of the transaction by which it took the service.
     pub(crate) holder: Option<(NodeId, i64)>,
-    /// Says whether the last holder has released the service, or may still have its addresses.
+    /// Whether the last holder has released the service, or may still have its addresses.
     pub(crate) term: Option<Term>,
     /// The end of this node's latest promise for the service, unless that was more than [`SERVICE_GRACE`] ago.
     pub(crate) promised_until: Option<Instant>,
@@ -134,7 +134,7 @@ impl Known {
         (now < until).then_some((node, until))
     }
 
-    /// Returns whether the holder took the service after the present assignment was written.
+    /// Returns whether the holder took the service after the current assignment was written.
     fn taken_since(&self) -> bool {
         match (&self.assignment, &self.holder) {
             (Some(assigned), Some((_, mark))) => *mark > assigned.mark,
@@ -155,7 +155,7 @@ pub(crate) struct Assigned {
     pub(crate) document: Assignment,
 }
 
-/// Operator's order that only the leader can carry out.
+/// An operator command that only the leader can execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     /// Move the service to this node, or to the next best node if none is given.
@@ -169,60 +169,61 @@ pub(crate) enum Order {
 pub(crate) enum Event {
     /// The cluster's state changed, or a deadline has passed.
     Look,
-    /// An operator gave an order that only the leader can carry out.
+    /// An operator issued a command that only the leader can execute.
     Order(OrderId, Order),
-    /// The write that assigns this service to nodes has ended. Contains the document's new version; none if the write failed or
-    /// its outcome is unknown.
+    /// The write of this service's assignment has completed. Contains the document's new version, or `None` if the write failed
+    /// or its outcome is unknown.
     Assigned(ServiceName, Option<i32>),
-    /// The removal of a service that is no longer configured has ended; none if it failed or its outcome is unknown.
+    /// The removal of a service that is no longer configured has completed. Contains `None` if it failed or its outcome is
+    /// unknown.
     Removed(ServiceName, Option<Removal>),
 }
 
-/// Action that the placer asks for. The placer assigns services to nodes while this node is the leader.
+/// An action that the placer requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Write which nodes should hold a service, unless another node has become the leader. Answered by [`Event::Assigned`].
+    /// Write which nodes should hold a service, unless another node has become the leader. The result is [`Event::Assigned`].
     Assign(Assignment),
-    /// Remove everything that is stored about a service without a holder, unless another node has become the leader. Answered by
-    /// [`Event::Removed`].
+    /// Remove everything that is stored about a service without a holder, unless another node has become the leader. The result
+    /// is [`Event::Removed`].
     Remove {
         /// Service that is no longer configured.
         service: ServiceName,
         /// True if the service has had no holder for so long that its addresses are certainly gone.
         waited: bool,
     },
-    /// Answer an operator's order.
+    /// Respond to an operator command.
     Answer(OrderId, Result<String, OrderError>),
 }
 
-/// What the leader remembers about one service.
+/// The leader's in-memory state for one service.
 #[derive(Debug, Default)]
 struct ServiceMemory {
-    /// Node that held the service when the leader last looked.
+    /// Node that held the service at the last evaluation.
     holder: Option<NodeId>,
     /// True if the service has had no holder since this leader first saw it.
     found_vacant: bool,
-    /// Time at which the service lost its holder, or at which its holder was told to give it up.
+    /// Time since which the service has no holder, or a holder that is expected to release it without a new assignment.
     unsure_since: Option<Instant>,
     /// Time since which the service has no holder.
     unheld_since: Option<Instant>,
-    /// Set while the holder is asked to release the service to another node: the version of the assignment that says so, and the
-    /// time at which it was first seen.
+    /// Set while an assignment requires the holder to release the service to another node: the version of that assignment, and
+    /// the time at which it was first seen.
     moving_since: Option<(i32, Instant)>,
     /// Time since which the leader wants to assign other nodes, or give another reason for them.
     wanted_since: Option<Instant>,
     /// Nodes that recently lost or released the service, each with the time until which other nodes come first.
     passed_over: BTreeMap<NodeId, Instant>,
-    /// Nodes that an operator ordered to release the service, each with the time until which they come last.
+    /// Nodes from which an operator released the service, each with the time until which it ranks last.
     put_last: BTreeMap<NodeId, Instant>,
-    /// Nodes that an operator ordered to release the service although no other node could take it, each with the time until which
-    /// they do not get it back.
+    /// Nodes from which an operator released the service although no other node could take it, each with the time until which it
+    /// is ineligible.
     kept_off: BTreeMap<NodeId, Instant>,
     /// The healthy nodes that rank above the holder, each with the time since which it has done so without interruption.
     better_since: BTreeMap<NodeId, Instant>,
     /// The nodes to which the service must not fail back yet.
     delayed: BTreeSet<NodeId>,
-    /// The service's weighted checks when the leader last looked.
+    /// The service's weighted checks at the last evaluation.
     weighted: Option<Vec<Check>>,
     /// The time until which the nodes' reports may describe earlier weighted checks.
     outdated_until: Option<Instant>,
@@ -230,14 +231,14 @@ struct ServiceMemory {
     pending: Option<Pending>,
     /// Earliest time for the leader's next write about the service.
     not_before: Option<Instant>,
-    /// Operator's order about the service that is not answered yet.
+    /// The operator command for the service that has no response yet.
     open_order: Option<OpenOrder>,
 }
 
 #[derive(Debug)]
 struct Pending {
     since: Instant,
-    /// Version of the document that has to be read back before the next write; none until the write has ended.
+    /// Version of the document that has to be read back before the next write. `None` until the write has completed.
     version: Option<i32>,
 }
 
@@ -250,9 +251,9 @@ struct OpenOrder {
 
 #[derive(Debug)]
 enum Goal {
-    /// The operator's order is fulfilled once the given node holds the service.
+    /// The command is complete once the given node holds the service.
     Holds(NodeId),
-    /// The operator's order is fulfilled once the given node no longer holds the service.
+    /// The command is complete once the given node no longer holds the service.
     Gone(NodeId),
 }
 
@@ -261,7 +262,7 @@ enum Goal {
 pub(crate) struct Placer {
     epoch: Epoch,
     memories: BTreeMap<ServiceName, ServiceMemory>,
-    /// Operator's orders that wait until the cluster's state was read, each with its deadline.
+    /// Operator commands that wait until the cluster's state has been read, each with its deadline.
     early: Vec<(OrderId, Order, Instant)>,
     /// Time at which this leader had first read the cluster's state completely.
     began: Option<Instant>,
@@ -274,13 +275,13 @@ impl Placer {
         Self { epoch, memories: BTreeMap::new(), early: Vec::new(), began: None, wake: None }
     }
 
-    /// Returns when the caller has to send the next [`Event::Look`]; none if nothing is pending.
+    /// Returns when the caller has to send the next [`Event::Look`], or `None` if nothing is pending.
     pub(crate) fn wake(&self) -> Option<Instant> {
         self.wake
     }
 
-    /// Processes one event; returns the actions to carry out. `state` is none until everything was read from the coordination
-    /// service.
+    /// Processes one event, and returns the effects to execute. `state` is `None` until everything has been read from the
+    /// coordination service.
     pub(crate) fn step(
         &mut self,
         now: Instant,
@@ -302,14 +303,14 @@ impl Placer {
         };
         self.watch(now, state);
         self.take_orders(now, state, &mut effects);
-        // A configuration that was never applied, or was deleted by hand, must not remove every service.
+        // A configuration that was never applied, or was deleted manually, must not remove every service.
         if state.revision > 0 {
             self.decide(now, state, &mut effects);
         }
         effects
     }
 
-    /// Ends the placer because this node is no longer the leader. Open orders are answered with [`OrderError::NotLeader`].
+    /// Stops the placer because this node is no longer the leader. Pending commands fail with [`OrderError::NotLeader`].
     pub(crate) fn end(self) -> Vec<Effect> {
         let early = self.early.into_iter().map(|(id, ..)| id);
         let wishes = self
@@ -324,7 +325,7 @@ impl Placer {
     }
 }
 
-/// Returns the nodes in the map, without the times until which something applies to them.
+/// Returns the nodes in the map, without their expiry times.
 fn nodes_of(until: &BTreeMap<NodeId, Instant>) -> BTreeSet<NodeId> {
     until.keys().cloned().collect()
 }

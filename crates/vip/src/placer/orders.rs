@@ -1,4 +1,4 @@
-//! Operators' orders: acceptance, progress and answers.
+//! Operator commands: acceptance, progress and responses.
 
 use clock::Instant;
 use proto::NodeId;
@@ -11,7 +11,7 @@ use crate::handle::OrderError;
 use crate::placement::{Obstacle, Standing, obstacle, place};
 
 impl OpenOrder {
-    /// Returns the node to which an operator's order moves the service; none if the order is to release it.
+    /// Returns the node to which the command moves the service, or `None` for a release.
     pub(super) fn target(&self) -> Option<&NodeId> {
         match &self.goal {
             Goal::Holds(node) => Some(node),
@@ -21,7 +21,7 @@ impl OpenOrder {
 }
 
 impl Placer {
-    /// Queues an operator's order until the cluster's state was read.
+    /// Queues an operator command until the cluster's state has been read.
     pub(super) fn ordered(&mut self, now: Instant, id: OrderId, order: Order, effects: &mut Vec<Effect>) {
         if self.early.len() >= ORDERS_MAX {
             let busy = OrderError::NotDone("too many pending commands".to_owned());
@@ -31,7 +31,7 @@ impl Placer {
         self.early.push((id, order, now + ORDER_MAX));
     }
 
-    /// Answers operator's orders that have waited too long for the cluster's state to be read.
+    /// Fails the operator commands that have waited too long for the cluster's state to be read.
     pub(super) fn expire_early(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let (late, early): (Vec<_>, Vec<_>) = self.early.drain(..).partition(|(_, _, until)| now >= *until);
         for (id, ..) in late {
@@ -44,7 +44,7 @@ impl Placer {
         self.early = early;
     }
 
-    /// Answers operator's orders that have reached their deadline while the cluster's state is not known.
+    /// Fails the operator commands that have reached their deadline while the cluster's state is unknown.
     pub(super) fn expire_open_orders(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let mut wake = None;
         for (name, memory) in &mut self.memories {
@@ -60,7 +60,7 @@ impl Placer {
         }
     }
 
-    /// Starts the queued operator's orders, and answers those that have reached their goal or their deadline.
+    /// Starts the queued operator commands, and responds to those that have reached their goal or their deadline.
     pub(super) fn take_orders(&mut self, now: Instant, state: &ClusterState<'_>, effects: &mut Vec<Effect>) {
         for (id, order, _) in std::mem::take(&mut self.early) {
             let accepted = match order {
@@ -106,9 +106,9 @@ impl Placer {
         }
     }
 
-    /// Starts to move a service for an operator; returns the goal at which the order is fulfilled. The inner error says that the
-    /// service is there already, the outer one why the order is refused. If an operator names a node that was ordered to release
-    /// the service before, that earlier order no longer counts.
+    /// Starts to move a service for an operator, and returns the command's goal. The inner error reports that the service is
+    /// already there, and the outer one is the reason for rejecting the command. Naming a node cancels an earlier release of the
+    /// service from that node.
     fn order_move(
         &mut self,
         state: &ClusterState<'_>,
@@ -135,7 +135,7 @@ impl Placer {
             }
             Some(target) => target,
             None => {
-                // Places the service as if its present node could not have it.
+                // Places the service as if its current node could not have it.
                 let input = state.input(&standings);
                 let incumbent = standings.get(service).and_then(Standing::incumbent);
                 let leaving = incumbent.filter(|node| obstacle(&input, service, node).is_none()).cloned();
@@ -189,15 +189,15 @@ impl Placer {
         let mut others = state.nodes.keys().filter(|node| **node != holder);
         let another_can = others.any(|node| obstacle(&input, service, node).is_none());
         let memory = self.memories.entry(service.clone()).or_default();
-        // If no other node can take the service, leaving it without a holder is what the operator ordered. If one can, the old
-        // holder may get it back when all others fail later.
+        // If no other node can take the service, the operator has requested that it have no holder. If one can, the old holder
+        // may get it back when all others fail later.
         let until = if another_can { &mut memory.put_last } else { &mut memory.kept_off };
         until.insert(holder.clone(), now + hold_down);
         self.wake_at(now + hold_down);
         Ok(Goal::Gone(holder))
     }
 
-    /// Answers the operator's order about this service if it has reached its goal or its deadline.
+    /// Responds to the operator command for this service if it has reached its goal or its deadline.
     fn review(
         &mut self,
         now: Instant,
@@ -254,7 +254,7 @@ impl Placer {
     }
 }
 
-/// Explains to operators why a node cannot have a service: the reason from the node's own report, or the remedy.
+/// Explains to operators why a node cannot have a service: the reason from the node's own report, or a hint.
 fn details(state: &ClusterState<'_>, service: &ServiceName, node: &NodeId, obstacle: Obstacle) -> String {
     let clause = obstacle.clause_for(state.config.services.get(service), node);
     let says = state.nodes.get(node).map(|report| report.services.get(service));

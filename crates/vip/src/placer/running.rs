@@ -16,10 +16,10 @@ use crate::handle::OrderError;
 use crate::placement::Reason;
 use crate::store::{AssignError, Store};
 
-/// Channel for the answer to an operator's order.
+/// Channel for the response to an operator command.
 pub(crate) type Reply = oneshot::Sender<Result<String, OrderError>>;
 
-/// Runs a [`Placer`]: carries out its writes in the background, and answers operator's orders.
+/// Runs a [`Placer`]: executes its writes in the background, and responds to operator commands.
 #[derive(Debug)]
 pub(crate) struct RunningPlacer {
     placer: Placer,
@@ -38,18 +38,18 @@ impl RunningPlacer {
         Self { placer, leading, store, stalls, writes: JoinSet::new(), replies: BTreeMap::new(), next: 0 }
     }
 
-    /// Returns when [`look`](Self::look) has to be called next; none if nothing is pending.
+    /// Returns when [`look`](Self::look) has to be called next, or `None` if nothing is pending.
     pub(crate) fn wake(&self) -> Option<Instant> {
         self.placer.wake()
     }
 
-    /// Decides which nodes should hold each service, and starts the writes that are due. `state` is none until everything was
+    /// Decides which nodes should hold each service, and starts the writes that are due. `state` is `None` until everything was
     /// read on this session.
     pub(crate) fn look(&mut self, now: Instant, state: Option<&ClusterState<'_>>) {
         self.step(now, state, Event::Look);
     }
 
-    /// Accepts an operator's order. `reply` gets the outcome in any case.
+    /// Accepts an operator command. `reply` always receives the outcome.
     pub(crate) fn order(
         &mut self,
         now: Instant,
@@ -62,7 +62,7 @@ impl RunningPlacer {
         self.step(now, state, Event::Order(self.next, order));
     }
 
-    /// Waits for the end of a write; pass the result to [`heard`](Self::heard). Stays pending while there is no write.
+    /// Waits for a write to complete; pass the result to [`heard`](Self::heard). Stays pending while there is no write.
     ///
     /// # Cancel safety
     /// Safe: no result is lost.
@@ -70,7 +70,7 @@ impl RunningPlacer {
         loop {
             match self.writes.join_next().await {
                 Some(Ok(event)) => return event,
-                // The placer counts a write without an answer as failed after `WRITE_MAX`.
+                // The placer counts a write without a result as failed after `WRITE_MAX`.
                 Some(Err(error)) => tracing::error!(%error, "a placement write failed"),
                 None => std::future::pending().await,
             }
@@ -82,8 +82,8 @@ impl RunningPlacer {
         self.step(now, state, event);
     }
 
-    /// Ends the placer because the leadership or the session is over, and answers open orders. Writes in progress do no harm,
-    /// because they fail once another node leads.
+    /// Stops the placer after the loss of the leadership or the session, and fails pending commands. Writes in progress are
+    /// harmless, because they fail once another node leads.
     pub(crate) fn end(mut self) {
         let effects = self.placer.end();
         for effect in effects {

@@ -1,4 +1,4 @@
-//! The leader's decisions, one by one. The scenes are in the notation of the placement's table.
+//! Tests of the leader's individual decisions. The scenarios use the notation of `placement::cases`.
 
 mod failback;
 mod moves;
@@ -13,10 +13,10 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// By which nobody of a scene has become idle lately.
+/// A wall clock time late enough that no node in a scenario has become idle recently.
 const WALL_MS: u64 = 100_000_000;
 
-/// A leader and what it sees; writes are carried out only by [`commit`](Self::commit).
+/// A placer and its view of the cluster. Only [`commit`](Self::commit) applies writes.
 struct Desk {
     cluster: TestCluster,
     services: BTreeMap<ServiceName, Known>,
@@ -28,7 +28,8 @@ struct Desk {
 }
 
 impl Desk {
-    /// Of `services`, each assigned and held as `holders` says (`a@n1`: n1 holds what is assigned to n1 and the others).
+    /// Creates a cluster with `services` assigned and held according to `holders`. With `a@n1`, n1 holds `a` and the other nodes
+    /// are its successors.
     fn new(nodes: &str, services: &str, holders: &str) -> Self {
         let cluster = TestCluster::parse(nodes, services, "");
         let now = Instant::from_nanos(1_000_000_000_000);
@@ -103,7 +104,7 @@ impl Desk {
         self.look()
     }
 
-    /// Carries out the assignments, and looks until there is nothing more to do at this time.
+    /// Applies the assignments, passes their results to the placer, and returns the remaining effects.
     fn commit(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut rest = Vec::new();
         for effect in effects {
@@ -159,13 +160,13 @@ fn a_new_service_waits_for_every_nodes_look_but_not_for_ever() {
     assert_eq!(said(&desk.look()), "a:n2,n1");
 }
 
-/// A leader that finds everything as wanted writes nothing and wants no tick, and so for ever.
+/// A leader whose assignments are up to date never writes or requests a tick.
 #[test]
 fn where_nothing_changes_nothing_is_written() {
     let mut desk = Desk::new("n1 n2 n3", "a b[n2] c{g}", "a@n1 b@n2 c@n3");
     let effects = desk.look();
     assert_eq!(said(&desk.commit(effects)), "");
-    // Its own words for the reasons come once, when all has settled.
+    // The leader rewrites the reasons once, after `SETTLE`.
     let effects = desk.after(SETTLE);
     desk.commit(effects);
     for _ in 0..10 {
@@ -174,13 +175,13 @@ fn where_nothing_changes_nothing_is_written() {
     }
 }
 
-/// What an earlier leader decided stands, even where this one would have placed it elsewhere.
+/// An earlier leader's decision is retained, even if this leader would have placed the service elsewhere.
 #[test]
 fn a_new_leader_keeps_what_it_finds() {
     let mut desk = Desk::new("n1 n2 n3", "a[n1] b[n1]{g} c[n1]{g}", "a@n3 b@n2 c@n2");
     let first = desk.look();
     assert_eq!(said(&first), "");
-    // Later only who follows and why, never who holds.
+    // Later writes change only the successors and the reason, never the holder.
     for effect in desk.after(SETTLE) {
         let Effect::Assign(assignment) = &effect else { panic!("{effect:?}") };
         let (holder, _) = desk.services[&assignment.service].holder.clone().unwrap();
@@ -195,7 +196,7 @@ fn succession_is_left_to_the_successors() {
     desk.died("n1");
     assert_eq!(said(&desk.look()), "");
     assert_eq!(said(&desk.after(ms(1900))), "");
-    // n2 takes it under the old assignment: it is made official, and stays.
+    // n2 takes the service under the old assignment. The leader then assigns it to n2, where it stays.
     desk.taken("a", "n2");
     let effects = desk.look();
     assert_eq!(said(&effects), "a:n2,n3");
@@ -214,7 +215,7 @@ fn a_succession_that_does_not_happen_is_ended() {
     assert_eq!(said(&desk.after(SETTLE)), "a:n2,n3");
 }
 
-/// After an outage the leader may be back before the one that had the service, and that one before its successors take it.
+/// After an outage, the leader may return before the previous holder, and that node before its successors take the service.
 #[test]
 fn a_leader_that_is_back_first_leaves_a_service_to_those_who_come_after_it() {
     let outage = || {
@@ -237,7 +238,8 @@ fn a_leader_that_is_back_first_leaves_a_service_to_those_who_come_after_it() {
     assert_eq!(said(&desk.after(RETURNING - SETTLE)), "a:n2");
 }
 
-/// The one before it has seen the node lose the service; it sees for how long the node has been without.
+/// Only the previous leader saw the node lose the service. The new one derives that from the time for which the node has been
+/// idle.
 #[test]
 fn a_new_leader_takes_over_what_is_left_of_a_hold_down() {
     for (idle_for, expected) in [(4_000, ""), (10_000, "a:n1,n2"), (60_000, "a:n1,n2")] {
@@ -255,7 +257,7 @@ fn a_new_leader_takes_over_what_is_left_of_a_hold_down() {
     }
 }
 
-/// With none of the successors able, there is nothing to wait for.
+/// If no successor is eligible, the leader has nothing to wait for.
 #[test]
 fn without_a_successor_the_leader_acts_at_once() {
     let mut desk = Desk::new("n1", "a", "a@n1");
@@ -282,7 +284,7 @@ fn a_drained_holder_is_told_at_once() {
     let effects = desk.look();
     assert_eq!(said(&effects), "a:n2");
     desk.commit(effects);
-    // It is on its way: nothing more to do. Then n2 has it; undrained, n1 follows again.
+    // Nothing is written during the move. Then n2 holds the service, and n1 becomes a successor again when it is undrained.
     assert_eq!(said(&desk.after(ms(50))), "");
     desk.released("a");
     desk.taken("a", "n2");
@@ -311,7 +313,7 @@ fn orders() {
         refused.into_iter().zip(1..).map(|(open_order, id)| order(&mut desk, id, open_order)).collect();
     insta::assert_snapshot!(answers.join("\n"));
 
-    // To the next one that can; the answer comes when it is there. With failback it goes back after the hold-down.
+    // A move to the next eligible node gets its response on completion. With failback, the service returns after the hold-down.
     let effects = desk.step(Event::Order(10, Order::Move(service("a"), None)));
     assert_eq!(said(&effects), "a:n2,n1,n3");
     desk.commit(effects);
@@ -329,7 +331,7 @@ fn orders() {
     let effects = desk.after(SETTLE);
     desk.commit(effects);
 
-    // Released: it goes elsewhere, and not back before the hold-down has passed.
+    // After a release, the service moves to another node, and does not return before the hold-down has passed.
     let effects = desk.step(Event::Order(11, Order::Release(service("a"))));
     assert_eq!(said(&effects), "a:n2,n3,n1");
     desk.commit(effects);
@@ -337,7 +339,7 @@ fn orders() {
     assert_eq!(said(&desk.after(ms(20))), "11: n1 released a");
     desk.taken("a", "n2");
     assert_eq!(said(&desk.after(ms(20))), "");
-    // But for the case that nobody else can have it any more; and then it is not moved off again.
+    // The exception is that no other node can hold it. It is then not moved away again.
     desk.died("n2");
     assert_eq!(said(&desk.after(ms(20))), "");
     desk.taken("a", "n1");
@@ -348,7 +350,7 @@ fn orders() {
     assert_eq!(said(&desk.after(ms(20))), "");
 }
 
-/// A lost configuration is no order to remove everything.
+/// A lost configuration does not cause the removal of every service.
 #[test]
 fn a_configuration_that_was_never_applied_removes_nothing() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");
@@ -370,7 +372,7 @@ fn what_is_configured_no_more_is_given_up_and_then_removed() {
     assert_eq!(said(&desk.commit(effects)), "");
     desk.released("a");
     assert_eq!(said(&desk.look()), "remove a");
-    // Once.
+    // The removal is requested only once.
     assert_eq!(said(&desk.look()), "");
     desk.services.clear();
     desk.step(Event::Removed(service("a"), Some(Removal::Done)));
@@ -392,7 +394,7 @@ fn what_was_not_released_is_removed_after_its_grace() {
     assert_eq!(said(&desk.after(ms(1))), "remove a after its grace");
 }
 
-/// Without it nobody can take, and it is not free for its absence.
+/// No node can take a service without a term, and a missing term does not count as free.
 #[test]
 fn a_term_that_somebody_deleted_is_written_again() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");
@@ -423,12 +425,12 @@ fn a_write_that_failed_is_tried_again_later() {
     assert_eq!(said(&desk.step(Event::Assigned(service("a"), None))), "");
     assert_eq!(desk.placer.wake(), Some(desk.now + RETRY));
     assert_eq!(said(&desk.after(RETRY)), "a:n1,n2");
-    // One whose answer never comes, too.
+    // A write that never gets a response is retried too.
     assert_eq!(said(&desk.after(WRITE_MAX - ms(1))), "");
     assert_eq!(said(&desk.after(ms(1))), "a:n1,n2");
 }
 
-/// A node that comes or goes changes who follows, but not in the middle of something.
+/// A node that joins or leaves changes the successors, but only after `SETTLE`.
 #[test]
 fn who_follows_is_written_when_all_has_settled() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");

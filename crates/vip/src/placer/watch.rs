@@ -1,4 +1,4 @@
-//! The placer's memory of each service: since when a state lasts, and until when a node is held down.
+//! The placer's state for each service: the start of each condition, and the expiry of each hold-down.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::placement::{self, Input, Obstacle, Standing};
 use crate::store::Removal;
 
 impl Placer {
-    /// Updates what the leader remembers about each service.
+    /// Updates the leader's in-memory state for each service.
     pub(super) fn watch(&mut self, now: Instant, state: &ClusterState<'_>) {
         let known = |name: &ServiceName| {
             state.config.services.contains_key(name) || state.services.contains_key(name)
         };
-        // An open order is answered even if its service disappears.
+        // A pending command gets a response even if its service disappears.
         self.memories.retain(|name, memory| known(name) || memory.open_order.is_some());
         for name in state.config.services.keys().chain(state.services.keys()) {
             self.memories.entry(name.clone()).or_default();
@@ -33,7 +33,7 @@ impl Placer {
             let known = state.services.get(name).unwrap_or(&nothing);
             memory.note_holder(now, state, name, known);
             let ailing = known.holder().is_none_or(|holder| leaves_by_itself(&input, name, holder));
-            // The successors' time to take the service begins when the promise ends.
+            // The successors' time to take the service begins when the promise expires.
             let since = memory.unsure_since.unwrap_or(now).max(known.promised_until.unwrap_or_default());
             memory.unsure_since = ailing.then_some(since);
             memory.unheld_since = known.holder().is_none().then(|| memory.unheld_since.unwrap_or(now));
@@ -58,9 +58,9 @@ impl Placer {
         }
     }
 
-    /// Finds out which nodes recently lost or released a service, because only the previous leader remembered that. These are the
-    /// nodes whose reports say that they stopped holding the service a short time ago. If the nodes' clocks differ, such a node
-    /// is passed over for a shorter or longer time, but never longer than configured.
+    /// Reconstructs which nodes recently lost or released a service, which only the previous leader had recorded. These are the
+    /// nodes whose reports show that they became idle a short time ago. If the nodes' clocks differ, such a node is passed over
+    /// for a shorter or longer time, but never longer than configured.
     fn inherit(&mut self, now: Instant, state: &ClusterState<'_>) {
         for (name, service) in &state.config.services {
             let Some(known) = state.services.get(name) else { continue };
@@ -78,7 +78,7 @@ impl Placer {
         }
     }
 
-    /// Processes the end of a write that assigns a service to nodes.
+    /// Processes the result of writing a service's assignment.
     pub(super) fn wrote(&mut self, now: Instant, service: &ServiceName, version: Option<i32>) {
         let Some(memory) = self.memories.get_mut(service) else { return };
         match version {
@@ -90,7 +90,7 @@ impl Placer {
         }
     }
 
-    /// Processes the end of removing a service that is no longer configured.
+    /// Processes the result of removing a service that is no longer configured.
     pub(super) fn removed(&mut self, now: Instant, service: &ServiceName, removal: Option<Removal>) {
         let Some(memory) = self.memories.get_mut(service) else { return };
         memory.pending = None;
@@ -99,7 +99,7 @@ impl Placer {
         memory.not_before = Some(now + RETRY);
     }
 
-    /// Returns the present holder and restrictions of each service, as input for choosing nodes.
+    /// Returns the current holder and restrictions of each service, as input for choosing nodes.
     pub(super) fn standings(
         &self,
         now: Instant,
@@ -157,7 +157,7 @@ impl ServiceMemory {
         }
     }
 
-    /// Determines the nodes to which the service must not fail back yet, and returns when the first of their delays ends.
+    /// Determines the nodes to which the service must not fail back yet, and returns when the first of their delays expires.
     fn note_failback(&mut self, now: Instant, input: &Input<'_>, name: &ServiceName) -> Option<Instant> {
         let before = std::mem::take(&mut self.better_since);
         self.delayed.clear();
@@ -180,7 +180,7 @@ impl ServiceMemory {
         ends.into_iter().min()
     }
 
-    /// Records since when the holder is asked to release the service to another node.
+    /// Records the time since which an assignment requires the holder to release the service to another node.
     fn note_move(&mut self, now: Instant, known: &Known) {
         let under_way = known.assignment.as_ref().filter(|assigned| {
             let first = assigned.document.order.first();
@@ -208,7 +208,7 @@ impl ServiceMemory {
     }
 }
 
-/// Returns whether the holder will release the service without being asked to, so that its successors take it.
+/// Returns whether the holder will release the service without a new assignment, so that its successors take it.
 fn leaves_by_itself(input: &Input<'_>, name: &ServiceName, holder: &proto::NodeId) -> bool {
     let obstacle = placement::obstacle(input, name, holder);
     matches!(obstacle, Some(Obstacle::Absent | Obstacle::Unreadable | Obstacle::Stopping | Obstacle::Unfit))

@@ -28,7 +28,7 @@ pub enum Removal {
     /// The service has no holder, but the last one did not release it. Its addresses may exist until the grace has passed.
     /// Nothing was removed.
     NotFree {
-        /// Node that held the service last; none if it is not known.
+        /// Node that held the service last, or `None` if it is not known.
         node: Option<NodeId>,
         /// Time to wait before the next attempt, counted from when the service was first seen without a holder.
         grace: std::time::Duration,
@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// Removes everything that is stored about a service without a holder, provided that this node is still the leader. The
-    /// service has to be released, unless `waited` says that it has had no holder for as long as its addresses can exist.
+    /// service has to be released, unless `waited` is true because it has had no holder for as long as its addresses can exist.
     ///
     /// # Errors
     /// See [`AssignError`].
@@ -200,7 +200,7 @@ impl Store {
         Ok(self.link.exists(path).await?)
     }
 
-    /// Carries out writes, provided that this node is still the leader. Returns false if a document changed since it was read.
+    /// Executes writes, provided that this node is still the leader. Returns false if a document changed since it was read.
     async fn fenced(
         &self,
         leading: &Leading,

@@ -18,16 +18,16 @@ pub const HISTORY_MAX: usize = 32;
 pub struct Apply {
     /// The previous configuration. Its text is empty if it could not be read.
     pub before: ConfigText,
-    /// The present configuration; the same as `before` if the text did not change.
+    /// The current configuration; the same as `before` if the text did not change.
     pub now: ConfigText,
 }
 
-/// The present configuration and its owner.
+/// The current configuration and its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedConfig {
     /// The configuration; revision 0 with an empty text if none was ever applied.
     pub config: ConfigText,
-    /// The caller who has applied it, as access rules name it; none if unknown.
+    /// The caller that applied the configuration, as named in access rules, or `None` if unknown.
     pub owner: Option<Box<str>>,
 }
 
@@ -40,12 +40,12 @@ pub enum ApplyError {
         /// Length of the text that is too long.
         bytes: usize,
     },
-    /// The present configuration has another revision than the caller expected. Nothing was written.
+    /// The current configuration has another revision than the caller expected. Nothing was written.
     #[error("expected revision {expected}, but the current revision is {found}: review it and apply again")]
     Conflict {
-        /// Revision that the caller expected to be the present one.
+        /// Revision that the caller expected to be the current one.
         expected: u64,
-        /// Revision of the present configuration.
+        /// Revision of the current configuration.
         found: u64,
     },
     /// A document could not be read or written in the coordination service.
@@ -54,7 +54,7 @@ pub enum ApplyError {
 }
 
 impl Store {
-    /// Returns the present configuration; revision 0 with an empty text if none was ever applied.
+    /// Returns the current configuration; revision 0 with an empty text if none was ever applied.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -67,7 +67,7 @@ impl Store {
         Ok(document::config(&path, node.as_ref())?.map_or_else(never_applied, |found| found.value))
     }
 
-    /// Returns the present configuration with the caller who has applied it.
+    /// Returns the current configuration with the caller who has applied it.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -89,7 +89,7 @@ impl Store {
     /// # Cancel safety
     /// Safe.
     pub async fn config_at(&self, revision: u64) -> Result<Option<ConfigText>, ReadError> {
-        // Reads the history first: an apply writes the old revision there when it replaces the present one.
+        // Reads the history first: an apply writes the old revision there when it replaces the current one.
         for _ in 0..2 {
             let path = self.layout.config_history(revision);
             let node = self.link.get(&path).await?;
@@ -104,7 +104,7 @@ impl Store {
         Ok(None)
     }
 
-    /// Returns the present revision and the earlier ones that are kept, newest first. Unreadable ones are skipped and logged.
+    /// Returns the current revision and the earlier ones that are kept, newest first. Unreadable ones are skipped and logged.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -137,10 +137,10 @@ impl Store {
     }
 
     /// Applies `text` as the new configuration, unless it is in force already. Works without a leader. The caller has to validate
-    /// the text. `expected` is the revision that has to be in force; none accepts any. `by` and `at_ms` (milliseconds since 1970)
-    /// are shown to operators.
+    /// the text. `expected` is the revision that has to be in force, or `None` to accept any. `by` and `at_ms` (milliseconds
+    /// since 1970) are shown to operators.
     ///
-    /// An unreadable configuration is replaced only if `expected` is none.
+    /// An unreadable configuration is replaced only if `expected` is `None`.
     ///
     /// # Errors
     /// See [`ApplyError`].
@@ -225,7 +225,7 @@ impl Store {
         }
         let path = self.layout.config_history(before.revision);
         let mut ops = vec![match kept.binary_search(&before.revision) {
-            // The revision counter was set back by hand.
+            // The revision counter was reset manually.
             Ok(_) => Op::Set { path, data, version: None },
             Err(at) => {
                 kept.insert(at, before.revision);

@@ -14,7 +14,7 @@ use super::{Assignment, Holder, OwnedConfig, Term};
 /// Upper bound on a document, in bytes. The configuration has a limit of its own.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
-/// Result of reading a document: none if it does not exist, or an error if it cannot be decoded.
+/// Result of reading a document: `None` if it does not exist, or an error if it cannot be decoded.
 pub type Document<T> = Result<Option<Found<T>>, Garbage>;
 
 /// Document that was read, with its version.
@@ -26,7 +26,7 @@ pub struct Found<T> {
     pub version: i32,
     /// Number of the transaction that wrote the document. A later document has a higher number, even after a deletion.
     pub mark: i64,
-    /// Session with which the document disappears; none if the document stays.
+    /// Session that owns the document if it is ephemeral, or `None` if it is persistent.
     pub owner: Option<SessionId>,
 }
 
@@ -36,7 +36,7 @@ pub struct Found<T> {
 pub struct Garbage {
     /// Path of the document in the coordination service.
     pub path: String,
-    /// Says why the document cannot be decoded, and what to do about it.
+    /// The reason why the document cannot be decoded, with a hint.
     pub reason: String,
 }
 
@@ -104,13 +104,13 @@ pub(super) fn report(path: &str, of: &NodeId, node: Option<&Node>) -> Document<N
     found(path, node, value)
 }
 
-/// Returns a substitute for a report that cannot be decoded. It says that the node is present, but cannot hold any service.
+/// Returns a substitute for a report that cannot be decoded. It shows the node as present, but unable to hold any service.
 pub(super) fn stand_in(of: &NodeId, node: &Node, garbage: &Garbage) -> Found<NodeReport> {
     let (version, mark, owner) = (node.stat.version, node.stat.mzxid, node.stat.ephemeral_owner);
     let value = NodeReport {
         node: of.clone(),
         incarnation: Incarnation::from_u128(0),
-        // No other node gives way to a dry run.
+        // A dry run never takes precedence over another node.
         backend: Backend::DryRun,
         why_dry: None,
         unreadable: Some(garbage.to_string()),

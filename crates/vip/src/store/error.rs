@@ -7,7 +7,7 @@ use super::Garbage;
 /// Error of reading a document from the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The coordination service did not answer, or the session is over.
+    /// The coordination service did not respond, or the session is over.
     #[error(transparent)]
     Call(#[from] CallError),
     /// The document exists but cannot be decoded.
@@ -21,10 +21,10 @@ pub enum StoreError {
     /// A document that the write depends on could not be read. Nothing was written.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The write was refused, or its outcome is unknown.
+    /// The write was rejected, or its outcome is unknown.
     #[error("failed to {what}: {source}")]
     Write {
-        /// Says what should have been written, and to which path.
+        /// The attempted write and its path.
         what: String,
         /// Reason why the write failed.
         source: WriteError,
@@ -64,7 +64,7 @@ pub enum StoreError {
     NotOurs {
         /// Path of the document that belongs to another session.
         path: String,
-        /// Id of the session that owns the document.
+        /// ID of the session that owns the document.
         owner: String,
     },
 }
@@ -84,14 +84,14 @@ impl From<Garbage> for StoreError {
 /// Number of attempts to change a document, if other clients keep changing it at the same time.
 pub(super) const CONTENDED_MAX: usize = 8;
 
-/// Returns whether a write was refused because a document changed after it was read, so that reading it again and retrying can
+/// Returns whether a write was rejected because a document changed after it was read, so that reading it again and retrying can
 /// help.
 pub(super) fn stale(error: &WriteError) -> bool {
     use Rejection::{BadVersion, NoNode, NodeExists, NotEmpty};
     matches!(error, WriteError::Rejected { reason: NodeExists | NoNode | BadVersion | NotEmpty, .. })
 }
 
-/// Returns the path of the operation for which a write was refused.
+/// Returns the path of the operation for which a write was rejected.
 pub(super) fn refused<'a>(ops: &'a [Op], error: &WriteError) -> Option<&'a str> {
     match error {
         WriteError::Rejected { op, .. } => ops.get(*op).map(Op::path),

@@ -35,7 +35,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// New content of a document. Each document is reported once at the beginning, even if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The cluster's configuration; none if no configuration was ever applied.
+    /// The cluster's configuration, or `None` if its znode does not exist.
     Config(Document<Arc<ConfigText>>),
     /// Nodes that operators have drained, so that they hold no service.
     Drained(Document<BTreeMap<NodeId, Drained>>),
@@ -45,10 +45,10 @@ pub enum Change {
     Assignment(ServiceName, Document<Assignment>),
     /// Node that holds this service.
     Holder(ServiceName, Document<Holder>),
-    /// Says whether this service's last holder has released it, or may still have its addresses. Never an error: a document that
+    /// Whether this service's last holder has released it, or may still have its addresses. Never an error: a document that
     /// cannot be decoded is reported as [`Term::Unknown`].
     Term(ServiceName, Document<Term>),
-    /// Complete list of the nodes that have a report. Reports of other nodes are to be forgotten.
+    /// Complete list of the nodes that have a report. Reports of other nodes must be discarded.
     Nodes(BTreeSet<NodeId>),
     /// A node's report about itself. Never an error: a report that cannot be decoded is replaced by one with
     /// [`NodeReport::unreadable`].
@@ -57,7 +57,7 @@ pub enum Change {
     Ended(Ended),
 }
 
-/// Receives the changes of all documents about virtual IPs, on one session. Dropping it ends the task that reads them.
+/// Receives the changes of all documents about virtual IPs, on one session. Dropping it aborts the task that reads them.
 #[derive(Debug)]
 pub struct Followers {
     changes: mpsc::Receiver<Change>,
@@ -78,10 +78,7 @@ impl Followers {
         Self { changes, _task: task }
     }
 
-    /// Waits for the next change; none once the session is over or the task has failed.
-    ///
-    /// # Cancel safety
-    /// Safe: no change is lost.
+    /// Waits for the next change. Returns `None` once the session is over or the task has failed.
     pub async fn next(&mut self) -> Option<Change> {
         self.changes.recv().await
     }
@@ -105,7 +102,7 @@ struct Turn {
     node: Result<Option<Node>, Ended>,
 }
 
-/// Error: nobody receives the changes any more, so that following the documents can end.
+/// The error that stops following the documents when the receiver of the changes was dropped.
 struct Unwanted;
 
 struct Loop {

@@ -66,14 +66,14 @@ pub struct Assignment {
     pub why: String,
 }
 
-/// Says which node holds a service, and since which request.
+/// The node that holds a service, and the request by which it took the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// Name of the node that holds the service.
     pub node: NodeId,
-    /// Id of the run of the node's daemon that took the service.
+    /// ID of the run of the node's daemon that took the service.
     pub incarnation: Incarnation,
-    /// Random id of the request by which the node took the service.
+    /// Random ID of the request by which the node took the service.
     pub take: Uuid,
 }
 
@@ -81,15 +81,15 @@ pub struct Holder {
 /// the time to wait if the previous holder's grace is not known.
 pub const GRACE_MAX: Duration = Duration::from_secs(60);
 
-/// Says whether the last holder of a service has released it, or may still have its addresses.
+/// Whether the last holder of a service has released it, or may still have its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum Term {
     /// The last holder removed its addresses and released the service, or there never was one.
     Free {
-        /// Last node that held the service; none if there never was one.
+        /// Last node that held the service, or `None` if there never was one.
         node: Option<NodeId>,
-        /// Random id, drawn for the release. It shows whether the write succeeded if its answer is lost.
+        /// Random ID of the release, which shows whether the write succeeded if its response is lost.
         release: Option<Uuid>,
     },
     /// A node took the service and has not released it. Its addresses may exist until the kernel or the guard process has removed
@@ -97,14 +97,14 @@ pub enum Term {
     Held {
         /// Node that took the service.
         node: NodeId,
-        /// Random id of the request by which the node took the service.
+        /// Random ID of the request by which the node took the service.
         take: Uuid,
         /// Time that the next holder has to wait before it adds the addresses. At least as long as this holder has to wait
         /// itself, until that wait is over.
         #[serde(rename = "grace_ms", with = "millis")]
         grace: Duration,
     },
-    /// The document was edited or deleted by hand. Some node may still have the addresses, so that the next holder waits for the
+    /// The document was edited or deleted manually. Some node may still have the addresses, so that the next holder waits for the
     /// longest possible time.
     Unknown,
 }
@@ -114,7 +114,7 @@ impl Term {
     pub fn wait(&self) -> Duration {
         match self {
             Self::Free { .. } => Duration::ZERO,
-            // No taskd records a longer grace, so it was edited by hand.
+            // No taskd records a longer grace, so it was edited manually.
             Self::Held { grace, .. } => (*grace).min(GRACE_MAX),
             Self::Unknown => GRACE_MAX,
         }
@@ -122,10 +122,10 @@ impl Term {
 }
 
 /// Reads and writes everything that the coordination service stores about virtual IPs, on one session. Clones are cheap. After
-/// the session has ended, all calls fail.
+/// the session has expired or was closed, all calls fail.
 ///
-/// Every call ends within a few times the link's deadline for a call. Dropping a call is safe: the outcome of a write is still
-/// determined in the background, and a service that was taken for a dropped call is given up again.
+/// Every call returns within a few times the link's deadline for a call. Dropping a call is safe: the outcome of a write is still
+/// determined in the background, and a service that was taken for a dropped call is released again.
 #[derive(Clone, Debug)]
 pub struct Store {
     link: Link,

@@ -14,7 +14,7 @@ impl Store {
     /// be slightly out of date, which can only delay a takeover.
     ///
     /// # Errors
-    /// The coordination service did not answer.
+    /// The coordination service did not respond.
     ///
     /// # Cancel safety
     /// Safe.
@@ -38,12 +38,12 @@ impl Store {
         Ok(reports)
     }
 
-    /// Writes this node's report, which exists until the session ends. Call it once at a time: of two concurrent calls, either
-    /// may win.
+    /// Writes this node's report, which exists for as long as the session. Calls must not overlap: of two concurrent calls,
+    /// either may win.
     ///
     /// # Errors
     /// See [`StoreError`]. `NotOurs` lasts until the session of this node's earlier daemon, or of another node with the same
-    /// name, has ended.
+    /// name, has expired.
     ///
     /// # Cancel safety
     /// The report is written or not.
@@ -70,7 +70,7 @@ impl Store {
                     return Err(StoreError::NotOurs { path, owner });
                 }
             };
-            // A late write needs no undo: the next call replaces the report, and it ends with the session.
+            // A late write needs no undo: the next call replaces the report, and it expires with the session.
             let write = Write { ops: vec![op], read_back, undo: Undo::Keep };
             match self.link.write(write, self.link.call_deadline()).await {
                 Ok(_) => return Ok(()),

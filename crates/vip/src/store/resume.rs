@@ -76,7 +76,7 @@ impl Store {
         Err(TakeError::Unknown)
     }
 
-    /// Returns the version of the service's term if it still belongs to `taken`. The version is higher than the remembered one if
+    /// Returns the version of the service's term if it still belongs to `taken`. The version is higher than the recorded one if
     /// the response to an earlier attempt to resume was lost.
     async fn own_term_version(&self, taken: &Taken) -> Result<i32, TakeError> {
         let node = self.link.get(&self.layout.vip_term(&taken.service)).await.map_err(ReadError::from)?;

@@ -6,7 +6,7 @@
 //!      ▲                                                                 │          │ session over, or withdraw:
 //!      └──────────────── release: [delete holder, term w+1 = free] ──────┘          │ [term w+1, delete holder]
 //!                                                                                   ▼
-//!                              the next taker waits the recorded grace ◀── term held, no holder
+//!                             next holder waits for the recorded grace ◀── term held, no holder
 //! ```
 //!
 //! An unreadable `term`, or one that the leader had to restore after a deletion, counts as held with the longest grace
@@ -20,7 +20,7 @@
 //!
 //! A holder in failsafe mode [resumes](Store::resume) its take in a new session, which creates `holder` again.
 //!
-//! The content of `term` is unique to each take and each release. A write whose answer was lost is therefore recognised by it,
+//! The content of `term` is unique to each take and each release. A write whose response was lost is therefore recognized by it,
 //! whatever happened to `holder` in the meantime.
 
 use std::collections::BTreeSet;
@@ -35,12 +35,12 @@ use uuid::Uuid;
 use super::error::refused;
 use super::{Holder, ReadError, Store, StoreError, Term, document};
 
-/// Everything that a node has to state to take a service.
+/// The parameters of a request to take a service.
 #[derive(Clone, Debug)]
 pub struct TakeRequest<'a> {
     /// Service that the node wants to take.
     pub service: &'a ServiceName,
-    /// The node that wants the service, with a random id for this request.
+    /// The node that wants the service, with a random ID for this request.
     pub holder: &'a Holder,
     /// Version of the service's assignment that the node has read. The node does not get the service if the assignment was
     /// changed since.
@@ -59,7 +59,7 @@ pub struct Taken {
     pub service: ServiceName,
     /// Node that took the service.
     pub node: NodeId,
-    /// Random id of the request by which the node took the service.
+    /// Random ID of the request by which the node took the service.
     pub take: Uuid,
     /// Version of the service's document `term` after the node took the service; needed to release it.
     pub term_version: i32,
@@ -72,14 +72,14 @@ pub struct Taken {
     pub sent: Instant,
 }
 
-/// Error of taking a service. Unless stated otherwise, the node may have taken the service all the same.
+/// Error of taking a service. Unless stated otherwise, the node may still have taken the service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TakeError {
     /// A condition for taking the service is not met. Nothing was written.
     #[error("{0}")]
     Refused(Refusal),
-    /// There was no answer in time. If the node has taken the service, that is undone in the background, but the next holder has
-    /// to wait as after a crash.
+    /// There was no response in time. If the node has taken the service, that is undone in the background, but the next holder
+    /// has to wait as after a crash.
     #[error("timed out waiting for the coordination service")]
     Unknown,
     /// The session with the coordination service is over.
@@ -88,7 +88,7 @@ pub enum TakeError {
     /// A document that has to be checked before the service is taken could not be read. Nothing was written.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The coordination service refused the write for another reason. Nothing was written.
+    /// The coordination service rejected the write for another reason. Nothing was written.
     #[error("failed to acquire the service: {0}")]
     Failed(Rejection),
 }
@@ -183,8 +183,8 @@ impl Store {
         }
     }
 
-    /// Replaces `taken` with a take that has the id `take` and records `grace`, without a vacancy in between. Only allowed after
-    /// this node has waited for [`Taken::wait`], and before it has added an address. The lease of `taken` ends.
+    /// Replaces `taken` with a take that has the ID `take` and records `grace`, without a vacancy in between. Only allowed after
+    /// this node has waited for [`Taken::wait`], and before it has added an address. The lease of `taken` is lost.
     ///
     /// # Errors
     /// See [`TakeError`]. This session may still be the holder, and has to [`disown`](Self::disown) the service.
@@ -210,7 +210,7 @@ impl Store {
 
     /// Releases a service whose addresses are gone, so that the next holder need not wait. Only allowed after this node has
     /// waited for its own [`Taken::wait`]: before that, the previous holder may still have the addresses. `release` is a random
-    /// id for this call.
+    /// ID for this call.
     ///
     /// # Errors
     /// See [`StoreError`]. The release may have succeeded; try again.
@@ -242,11 +242,11 @@ impl Store {
         self.drop_holder(service, *term_version).await
     }
 
-    /// Returns the services that this session holds according to the coordination service. Pass those of which the caller does
-    /// not know to [`disown`](Self::disown).
+    /// Returns the services that this session holds according to the coordination service. Pass those that the caller does not
+    /// track to [`disown`](Self::disown).
     ///
     /// # Errors
-    /// The coordination service did not answer.
+    /// The coordination service did not respond.
     ///
     /// # Cancel safety
     /// Safe.
@@ -275,7 +275,7 @@ impl Store {
         match term {
             _ if !ours => Ok(Release::NotOurs),
             Some(term) => self.drop_holder(service, term.version).await,
-            // Somebody deleted the term. No other node can take the service while this holder exists.
+            // The term was deleted externally. No other node can take the service while this holder exists.
             None => {
                 let path = self.layout.vip_holder(service);
                 let (term, data) = (self.layout.vip_term(service), document::encode(&Term::Unknown));
@@ -318,7 +318,7 @@ impl Store {
     }
 }
 
-/// Returns why a service could not be taken, given the number `op` of the operation that the coordination service refused.
+/// Returns why a service could not be taken, given the number `op` of the operation that the coordination service rejected.
 fn refusal(op: usize, reason: Rejection) -> TakeError {
     use Rejection::{BadVersion, NoNode, NodeExists};
     let refusal = match (op, &reason) {

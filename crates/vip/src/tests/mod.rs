@@ -1,4 +1,4 @@
-//! Simulated clusters: the decisions of this crate, without IO, against everything that can happen to them.
+//! Simulated clusters, which test this crate's decisions under random faults, without I/O.
 
 mod placing;
 mod takeover;

@@ -1,5 +1,5 @@
-//! Simulates the placer with nodes that take and release services as the protocol says, changing leaders and late news. After
-//! any sequence of faults, every service comes to rest where it should be, and the leader stops writing.
+//! Simulates the placer with nodes that take and release services according to the protocol, leader changes and delayed updates.
+//! After any sequence of faults, every service converges to the right node, and the leader stops writing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,29 +16,29 @@ use crate::store::{Removal, Term};
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const SERVICES: [&str; 3] = ["a", "b", "c"];
-/// Nobody has become idle lately.
+/// A wall clock time late enough that no node has become idle recently.
 const WALL_MS: u64 = 100_000_000;
 const TICK: Duration = Duration::from_millis(100);
-/// Once nothing happens any more.
+/// The tick length after the last fault.
 const LONG_TICK: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
 enum Act {
-    /// It comes or dies.
+    /// A node joins or fails.
     Node(usize),
-    /// It becomes fit or unfit for a service.
+    /// A node becomes healthy or unhealthy for a service.
     Fit(usize, usize),
     Drain(usize),
-    /// Configured, or no more.
+    /// A service is added to or removed from the configuration.
     Service(usize),
     Enable(usize),
     Order(usize, Option<usize>),
     Release(usize),
-    /// Another leads, and knows nothing.
+    /// A new leader starts without any in-memory state.
     Leader,
     /// The next write is lost.
     Fail,
-    /// The leader hears nothing for so many ticks.
+    /// The leader receives no updates for this many ticks.
     Deaf(u8),
     Pass(u8),
 }
@@ -62,7 +62,7 @@ fn any_act() -> impl Strategy<Value = Act> {
 struct Sim {
     cluster: TestCluster,
     services: BTreeMap<ServiceName, Known>,
-    /// What the leader has heard.
+    /// The state that the leader has received.
     heard: (TestCluster, BTreeMap<ServiceName, Known>),
     deaf: u8,
     placer: Placer,
@@ -194,7 +194,7 @@ impl Sim {
         }
     }
 
-    /// The nodes do their part, then the leader.
+    /// Advances the time, and runs the nodes and then the leader.
     fn tick(&mut self, by: Duration) {
         self.now = self.now + by;
         let standings = BTreeMap::new();
@@ -208,7 +208,7 @@ impl Sim {
                 let moved =
                     assigned.is_some_and(|at| at.mark > mark && at.document.order.first() != Some(&holder));
                 let drained = drained.contains_key(&holder);
-                // A drained one waits to be told.
+                // A drained holder waits for a new assignment.
                 if !nodes.contains_key(&holder) {
                     known.holder = None;
                 } else if moved || (!able(&holder) && !drained) {
@@ -248,7 +248,7 @@ proptest! {
         prop_assert_eq!(sim.placer.wake(), None, "it waits for something");
         prop_assert_eq!(sim.writes, writes, "something is still written 40 s later");
 
-        // Another leader leaves everything where it is.
+        // A new leader moves nothing.
         let holders = |sim: &Sim| -> Vec<_> { sim.services.iter().map(|(name, at)| (name.clone(), at.holder.clone())).collect() };
         let before = holders(&sim);
         sim.act(&Act::Leader);

@@ -1,5 +1,5 @@
-//! Three nodes on one coordination service, each with a machine in memory: what moves when, and that no two machines
-//! have an address at the same time. One of them places, as a leader would.
+//! Three nodes on one coordination service, each with a simulated machine. The tests check when services move, and that no two
+//! machines have an address at the same time. One node runs the placer, as a leader would.
 
 mod failsafe;
 
@@ -27,7 +27,7 @@ use vip::net::{Foreign, Mac};
 use vip::store::Store;
 use vip::{AnnouncePolicy, Control, Facts, Handle, Options, Serving, Vip};
 
-/// However busy the machine is.
+/// A timeout that suffices even on a busy machine.
 const SOON: Duration = Duration::from_secs(40);
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ fn layout() -> Layout {
     Layout::new("/taskd")
 }
 
-/// A node: its virtual IPs, its machine, and what the quorum would do for it.
+/// A node's virtual IP manager, its machine, and the session that the quorum would provide.
 struct Node {
     name: NodeId,
     vip: Option<Vip<Serving>>,
@@ -90,7 +90,7 @@ impl Node {
         node
     }
 
-    /// What the quorum does: a session, a member node, and the news of both.
+    /// Does the quorum's work: opens a session if needed, creates the member node, and passes both to the manager.
     async fn tend(&mut self) {
         let over =
             self.session.as_ref().is_none_or(|session| session.link().state().borrow().ended().is_some());
@@ -127,7 +127,7 @@ impl Node {
         self.handle.control(Some(Control { link, layout: layout(), member, timing, term }));
     }
 
-    /// Leads from now on.
+    /// Starts a term of leadership for this node.
     async fn elect(&self) -> Term {
         let link = self.session.as_ref().expect("it has one").link();
         let epoch_path = layout().epoch();
@@ -165,7 +165,7 @@ impl Node {
         Store::new(link, layout(), BootClock::shared())
     }
 
-    /// Its process ends without a word; its machine stays.
+    /// Kills the node's process without a release. Its machine keeps running.
     fn kill(&mut self) {
         self.proxy.blackhole();
         self.vip = None;
@@ -185,7 +185,7 @@ impl Node {
     }
 }
 
-/// What the hooks have said.
+/// Returns the path of the file to which the hooks write.
 fn hooks(dir: &TempDir) -> PathBuf {
     dir.path().join("hooks")
 }
@@ -198,7 +198,7 @@ async fn serve(
     failsafe: Option<promises::Access>,
 ) -> Vip<Serving> {
     let hook = dir.path().join("hook");
-    // That of a release takes its time.
+    // The release hook is slow.
     let text = format!("#!/bin/sh\n[ $1 = take ] || sleep 0.3\necho $* >> {}\n", hooks(dir).display());
     std::fs::write(&hook, text).expect("a writable directory");
     std::fs::set_permissions(&hook, std::fs::Permissions::from_mode(0o755)).expect("it is ours");
@@ -230,7 +230,7 @@ async fn serve(
     Vip::new(options).clean(CancellationToken::new()).await.expect("it can be cleaned")
 }
 
-/// Looks at all machines the whole time.
+/// Continuously checks all machines for duplicate addresses.
 struct Observer {
     stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<Vec<String>>>,
@@ -246,7 +246,7 @@ impl Observer {
             while !stopped.load(Ordering::SeqCst) {
                 let have: Vec<_> = machines.iter().filter(|(_, machine)| machine.has(address())).collect();
                 if have.len() > 1 {
-                    // They are read one after the other: only what is still there was there at the same time.
+                    // The machines are read sequentially, so a second read confirms that they had the address at the same time.
                     let still: Vec<_> = have.iter().filter(|(_, machine)| machine.has(address())).collect();
                     if still.len() > 1 {
                         seen.push(format!("{:?}", still.iter().map(|(name, _)| name).collect::<Vec<_>>()));
@@ -272,7 +272,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes, of which n3 places; the service is configured.
+    /// Starts three nodes, of which n3 is the leader.
     async fn start(hosts: String) -> Self {
         let mut nodes = Vec::new();
         for name in ["n1", "n2", "n3"] {
@@ -286,7 +286,7 @@ impl Cluster {
                 nodes.iter().all(|node| node.handle.view().borrow().connected)
             })
             .await;
-        // Everybody is there before anybody places.
+        // All nodes report before the placer starts.
         cluster.until("all have reported", |nodes| nodes[0].handle.view().borrow().reports.len() == 3).await;
         cluster.lead(2).await;
         cluster
@@ -355,17 +355,17 @@ async fn taken_moved_released_and_configured_no_more() {
     leader.order(order).await.expect("it can be moved");
     cluster.until("n2 holds it", |nodes| nodes[1].is(LocalPhase::Held) && nodes[1].has_it()).await;
 
-    // Released in order: whoever is next need not wait the grace.
+    // After a graceful release, the next holder need not wait for the grace.
     let begun = Instant::now();
     cluster.nodes[1].stop().await;
-    // The stop waits for the hook, but nobody waits for the stop.
+    // The stop waits for the hook, but the next holder does not wait for the stop.
     let heard = std::fs::read_to_string(hooks(&cluster.nodes[1].dir)).expect("hooks were run");
     assert_eq!(heard, "take iscsi 172.0.20.241\nrelease iscsi 172.0.20.241\n");
     cluster.until("somebody holds it", |nodes| nodes.iter().any(Node::has_it)).await;
     let taken = cluster.nodes.iter().find(|node| node.has_it()).expect("one does");
     assert!(!taken.told("waiting"), "the one before had released it; {:?}", begun.elapsed());
 
-    // Another address: only what is changed is touched, and the service stays where it is.
+    // Adding and removing a second address does not move the service.
     let at = cluster.nodes.iter().position(Node::has_it).expect("one has it");
     let second: IpAddr = "172.0.20.242".parse().expect("an address");
     let two = CONFIG.replace("}]", "}, { address = \"172.0.20.242/24\", interface = \"storage\" }]");
@@ -409,7 +409,7 @@ async fn a_killed_node_is_succeeded_after_its_session_and_the_grace() {
     // The observer stops first, because the test itself is about to put the address on a second machine.
     cluster.observer.end();
 
-    // It starts again: what it left is cleaned, and it takes nothing back.
+    // After a restart, the node removes its stale address and does not take the service back.
     let node = &mut cluster.nodes[0];
     let net = "172.0.20.241/24".parse().expect("an address");
     assert!(node.machine.leave(node.link, net, true, None), "as if the kernel had kept it");
@@ -445,7 +445,7 @@ async fn somebody_else_has_it() {
     cluster.nodes.iter().for_each(|node| node.network.answers(address(), None));
     cluster.until("n1 holds it", |nodes| nodes[0].is(LocalPhase::Held) && nodes[0].has_it()).await;
 
-    // While it is held: proved to be ours, it is announced again, and said.
+    // A conflict while the service is held is reported, and the address is announced again once the lease is confirmed.
     let announced = cluster.nodes[0].network.count(address(), Utterance::Announcement);
     cluster.nodes[0].network.hear(Foreign { address: address(), mac: STRANGER });
     cluster
@@ -466,7 +466,7 @@ async fn somebody_removes_it() {
     cluster.until("n1 holds it", |nodes| nodes[0].is(LocalPhase::Held)).await;
     let net = "172.0.20.241/24".parse().expect("an address");
     let mut best = SOON;
-    // The machine may be busy with others: once has to be quick. More often within ten seconds would be a fight.
+    // The machine may be busy, so only one restore has to be fast. More restores within ten seconds would be rate-limited.
     let at_once = Duration::from_millis(20);
     for _ in 0..9 {
         let removed = Instant::now();
@@ -483,7 +483,7 @@ async fn somebody_removes_it() {
     }
     assert!(best < at_once, "{best:?}");
     cluster.until("it says so", |nodes| nodes[0].told("restored and announced")).await;
-    // The cable is out: it goes elsewhere; and stays there when it is in again.
+    // Without a carrier, the service moves to another node.
     cluster.nodes[0].machine.set_carrier(cluster.nodes[0].link, false);
     cluster.until("n2 holds it", |nodes| nodes[1].is(LocalPhase::Held) && !nodes[0].has_it()).await;
     assert!(!cluster.nodes[1].told("waiting"), "it was released");
@@ -503,7 +503,7 @@ async fn without_coordination_it_goes_within_the_lease_and_comes_back() {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     let took = gone.elapsed();
-    // T − margin at most, and how busy the machine is.
+    // At most T − margin, plus an allowance for a busy machine.
     assert!(took < TIMEOUT - MARGIN + Duration::from_secs(1), "{took:?}");
     cluster.nodes.iter().for_each(|node| node.proxy.heal());
     cluster
@@ -518,7 +518,7 @@ async fn without_coordination_it_goes_within_the_lease_and_comes_back() {
 async fn another_interface_of_the_same_name_is_what_the_disk_and_the_guard_are_told_of() {
     let coordinator = harness::coordinator().await;
     let mut cluster = Cluster::start(coordinator.hosts()).await;
-    // Recorded, and not put yet.
+    // The address is recorded on disk, but not added yet.
     cluster.nodes.iter().for_each(|node| node.network.answers(address(), Some(STRANGER)));
     cluster.apply(CONFIG).await;
     cluster.until("n1 is blocked", |nodes| nodes[0].is(LocalPhase::Blocked)).await;
@@ -551,7 +551,7 @@ async fn orders_do_not_gather_while_nobody_carries_them_out() {
     node.proxy.blackhole();
     let drain = || VipOrder::Drain { node: "n9".parse().expect("a name"), why: "test".to_owned() };
     let orders: Vec<_> = (0..65).map(|_| Box::pin(node.handle.order(drain()))).collect();
-    // The others are told when the session ends, at the earliest.
+    // The other commands get no response before the session expires.
     let (first, _, _) = futures::future::select_all(orders).await;
     let Err(vip::OrderError::NotDone(why)) = first else { panic!("{first:?}") };
     assert!(why.contains("64 commands"), "{why}");

@@ -14,7 +14,7 @@ pub(super) const ADMISSION_POLL: Duration = Duration::from_millis(50);
 /// The interval at which the ledger is checked for less urgent changes. The ledger sends no events.
 pub(super) const LEDGER_POLL: Duration = Duration::from_millis(250);
 
-/// The reason why a pending node is unfit.
+/// The reason why a pending node is reported as unhealthy.
 pub(super) const PENDING: &str = "the node is waiting for admission to the failsafe roster";
 
 impl Core {
@@ -40,7 +40,7 @@ impl Core {
         }
     }
 
-    /// Ends the claim once the node has given up the service and its kernel no longer has the addresses.
+    /// Releases the claim once the node no longer has the service and its kernel no longer has the addresses.
     pub(super) fn unclaim_if_gone(&mut self) {
         if matches!(self.state, State::Idle)
             && self.in_kernel.is_none()
@@ -51,7 +51,7 @@ impl Core {
         }
     }
 
-    /// Follows the node's standing in a new session until the node is admitted.
+    /// Polls the node's admission state in a new session until the node is admitted.
     pub(super) fn poll_standing(&mut self, now: Instant) {
         let matters = self.session.is_some() && matches!(self.state, State::Idle);
         let standing = self.settings.ledger.as_ref().filter(|_| matters).map(|ledger| ledger.standing());

@@ -32,7 +32,7 @@ const REMOVE_AGAIN: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) me: NodeId,
-    /// Duration of a probe, which asks whether another machine has the service's addresses, if no machine answers.
+    /// Duration of a conflict probe for the service's addresses if no machine responds.
     pub(crate) probe_takes: Duration,
     pub(crate) tickets: Tickets,
     pub(crate) failpoints: Failpoints,
@@ -52,7 +52,7 @@ enum HolderSeen {
     },
 }
 
-/// What this node does with the service at present.
+/// This node's current relation to the service.
 #[derive(Debug)]
 enum State {
     Idle,
@@ -66,7 +66,7 @@ enum State {
     Taken(Box<Tenure>),
 }
 
-/// Says whether the service's addresses are in the database on disk.
+/// Whether the service's addresses are in the database on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
     Clear,
@@ -113,16 +113,17 @@ pub(crate) struct Core {
     is_promised: bool,
     /// True while the node has no tenure and waits for admission to the roster.
     is_pending: bool,
-    /// Nodes that should hold the service. The outer none means that they were not read yet; the inner none means that there is
-    /// no such list.
+    /// Nodes that should hold the service. The outer `None` means that the assignment has not been read yet, and the inner `None`
+    /// that it does not exist.
     assigned: Option<Option<Assigned>>,
     assigned_since: Instant,
     holder: HolderSeen,
-    /// Time at which another node stopped holding the service, if that happened during the present session.
+    /// Time at which another node stopped holding the service, if that happened during the current session.
     vacated: Option<Instant>,
     term: Option<(i32, Term)>,
     present: BTreeSet<NodeId>,
-    /// Nodes that can take the service. None until the nodes' reports were read; every node counts as able until then.
+    /// Nodes that can take the service. `None` until the nodes' reports have been read, and every node counts as eligible until
+    /// then.
     able: Option<BTreeSet<NodeId>>,
     drained: bool,
     unfit: Option<String>,
@@ -136,14 +137,14 @@ pub(crate) struct Core {
     take_again: Backoff,
     yielded: Option<(i64, Instant)>,
     state: State,
-    /// Time and lifetime of the latest write of the addresses to the kernel; none once the addresses are certainly gone.
+    /// Time and lifetime of the latest write of the addresses to the kernel, or `None` once the addresses are certainly gone.
     in_kernel: Option<InKernel>,
     remove_not_before: Instant,
     remove_failed: bool,
     disk: Disk,
     wake: Option<Instant>,
     effects: VecDeque<Effect>,
-    /// Another machine that claims one of the addresses, and the time until which operators see that.
+    /// Another machine that claims one of the addresses, and the time until which the conflict is reported.
     conflict: Option<(Foreign, Instant)>,
     /// Message for operators, part of the node's report.
     note: Option<String>,
@@ -191,7 +192,7 @@ impl Core {
         }
     }
 
-    /// Processes one event; returns the effects to carry out, in this order.
+    /// Processes one event, and returns the effects to execute, in sequence.
     pub(crate) fn step(&mut self, event: Event, now: Instant) -> Vec<Effect> {
         if !matches!(self.state, State::Idle) {
             self.busy_until = now;
@@ -201,7 +202,7 @@ impl Core {
         self.effects.drain(..).collect()
     }
 
-    /// Returns when the caller has to send the next [`Event::Tick`]; none if nothing is pending.
+    /// Returns when the caller has to send the next [`Event::Tick`], or `None` if nothing is pending.
     pub(crate) fn wake(&self) -> Option<Instant> {
         self.wake
     }
@@ -220,7 +221,7 @@ impl Core {
         self.in_kernel.is_some() && matches!(&self.state, State::Taken(tenure) if tenure.may_have_addresses())
     }
 
-    /// Returns whether the state machine still waits for the answer to this request for the service.
+    /// Returns whether the state machine still awaits the response to this request to take the service.
     pub(crate) fn awaits(&self, take: Ticket) -> bool {
         match &self.state {
             State::Idle => false,
@@ -229,7 +230,7 @@ impl Core {
         }
     }
 
-    /// Returns why this node cannot hold the service; none if it can.
+    /// Returns why this node cannot hold the service, or `None` if it can.
     pub(crate) fn unfit(&self) -> Option<&str> {
         self.fault().or(self.is_pending.then_some(claim::PENDING))
     }
@@ -271,7 +272,7 @@ impl Core {
                 self.assigned = Some(assigned);
                 self.assigned_since = now;
                 self.take_again.reset();
-                // Earlier refusals concerned the previous assignment.
+                // Earlier rejections concerned the previous assignment.
                 self.take_not_before = now;
             }
             Event::Holder(holder) => {
@@ -354,13 +355,13 @@ impl Core {
         match self.state {
             State::Taken(_) if self.is_protected() => self.detach(now),
             State::Taken(_) => self.lost("the session with the coordination service was lost"),
-            // The take, if it succeeded, ends with its session.
+            // If the take succeeded, it expires with its session.
             State::Taking { .. } => self.state = State::Idle,
             State::Idle => {}
         }
     }
 
-    /// Gives the service up because its lease is lost: the addresses are removed at once, and nothing is written to the
+    /// Abandons the service because its lease is lost: the addresses are removed immediately, and nothing is written to the
     /// coordination service.
     fn lost(&mut self, why: &str) {
         let quiet = matches!(&self.state, State::Taken(tenure) if tenure.is_releasing());
@@ -384,7 +385,7 @@ impl Core {
         self.backoff = Some((now + self.backoff_next.next_delay(), why));
     }
 
-    /// Makes the next failure start with the shortest pause again, after a success.
+    /// Resets the backoff to its shortest delay, after a success.
     fn reset_backoff(&mut self) {
         self.backoff_next.reset();
     }
@@ -430,7 +431,7 @@ impl Core {
         if let Some((_, until)) = self.conflict {
             self.wake_at(until);
         }
-        // Comes before the removal below, since it decides which addresses are allowed.
+        // This precedes the removal below, because it determines whether the addresses are allowed.
         match self.state {
             State::Idle => self.take_if_due(now),
             State::Taking { since, .. } if now >= since + TAKE_MAX => self.take_later(now),

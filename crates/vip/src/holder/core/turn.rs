@@ -1,4 +1,4 @@
-//! Decides when a node takes a service: its place in the assignment's order decides.
+//! Decides when a node takes a service, which depends on its position in the assignment.
 
 use std::time::Duration;
 
@@ -24,15 +24,15 @@ const RETURN: Duration = Duration::from_secs(2);
 /// Time for which a node that has released a service leaves it to better nodes, before it may take the service again.
 const YIELD: Duration = Duration::from_secs(2);
 
-/// Time after which a request for a service counts as failed. That only happens if the answer is lost, because the request has a
-/// shorter deadline of its own.
+/// Time after which a request for a service counts as failed. That only happens if the response is lost, because the request has
+/// a shorter deadline of its own.
 pub(super) const TAKE_MAX: Duration = Duration::from_secs(30);
 
 /// Time after which a node releases a service that it holds by mistake: the coordination service names it as the holder, but the
-/// node knows of no successful request. Requests that could explain this have ended by then.
+/// node knows of no successful request. Requests that could explain this have completed by then.
 const ORPHAN: Duration = Duration::from_secs(3);
 
-/// Time for which a node that released the service counts as unable to take it, because its own report may not say so yet.
+/// Time for which a node that released the service counts as unable to take it, because its own report may not show that yet.
 const JUST_LEFT: Duration = Duration::from_secs(2);
 
 impl Core {
@@ -52,7 +52,7 @@ impl Core {
                 self.state = State::Taken(Box::new(tenure));
             }
             Err(_) if self.assigned.iter().flatten().any(|assigned| assigned.mark > mark) => {
-                // The new assignment arrived before the refusal: take again at once.
+                // The new assignment arrived before the rejection, so retry immediately.
                 self.state = State::Idle;
             }
             Err(_) => self.take_later(now),
@@ -64,7 +64,7 @@ impl Core {
         self.take_not_before = now + self.take_again.next_delay();
     }
 
-    /// Ends this node's hold on a service that it has released. For [`YIELD`], better nodes can take the service first.
+    /// Finishes the tenure of a service that this node has released. For [`YIELD`], better nodes can take the service first.
     pub(super) fn yielded(&mut self, now: Instant) {
         self.end_tenure();
         self.yielded = self.assigned.iter().flatten().map(|assigned| (assigned.mark, now + YIELD)).next();
@@ -85,8 +85,8 @@ impl Core {
         }
         let (HolderSeen::Vacant(gone), Some(Some(assigned))) = (&self.holder, &self.assigned) else { return };
         let Some(place) = assigned.order.iter().position(|node| *node == self.settings.me) else { return };
-        // A node that has just released the service does not want it back, although its report may not say so yet. This holds for
-        // a short time, and only under the same assignment: a newer one may give the service to that very node.
+        // A node that has just released the service will not take it back, although its report may not show that yet. This
+        // applies for a short time, and only under the same assignment, because a newer one may assign the service to that node.
         let lately = |left: Instant| left >= self.assigned_since && now < left + JUST_LEFT;
         let gave_it_up = match &self.term {
             Some((_, Term::Free { node, .. })) if self.vacated.is_some_and(lately) => node.as_ref(),
@@ -132,8 +132,8 @@ impl Core {
         self.effects.extend([Effect::DropLease, Effect::Retake { ticket, term_version, grace }]);
     }
 
-    /// Releases a service that this node holds by mistake: the coordination service names it as the holder, but the answer to its
-    /// request was lost. No other node could take the service until the session ends.
+    /// Releases a service that this node holds by mistake: the coordination service names it as the holder, but the response to
+    /// its request was lost. No other node could take the service until the session expires.
     fn release_orphan(&mut self, now: Instant) {
         let HolderSeen::Held { ours: true, since } = self.holder else { return };
         if self.in_kernel.is_some() {
@@ -145,8 +145,8 @@ impl Core {
             self.wake_at(due);
             return;
         }
-        // The session proves the ownership; the term's content may have been edited. The term stays held, so that the next taker
-        // waits the recorded grace.
+        // The session proves the ownership; the term's content may have been edited. The term stays held, so that the next holder
+        // waits for the recorded grace.
         let term_version = self.term.as_ref().map_or(-1, |(version, _)| *version);
         let ticket = self.ticket();
         self.holder = HolderSeen::Held { ours: true, since: now };
@@ -171,7 +171,7 @@ mod tests {
         Instant::from_nanos(ms * 1_000_000)
     }
 
-    /// A core of n2, which follows n1, whose session began at 0.
+    /// Returns the core of n2, which is second after n1 in the assignment. Its session began at time 0.
     fn second_in_line(present: &[&str], able: &[&str]) -> Core {
         let settings = Settings {
             me: node("n2"),
@@ -194,7 +194,7 @@ mod tests {
         core
     }
 
-    /// When it takes the service, which nobody has from `gone` on.
+    /// Returns the time at which the core takes a service that is vacant from `gone`.
     fn takes(mut core: Core, gone: u64) -> u64 {
         let mut effects = core.step(Event::Holder(None), at(gone));
         let mut now = gone;

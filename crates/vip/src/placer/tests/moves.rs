@@ -1,8 +1,8 @@
-//! What operators order, and what becomes of it.
+//! Operator commands and their outcomes.
 
 use super::*;
 
-/// A leader that dies after it has written a move is no reason to undo it; a holder that took later is one.
+/// A written move survives its leader, but is reverted if the holder has taken the service since.
 #[test]
 fn a_move_under_way_survives_its_leader() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");
@@ -13,7 +13,7 @@ fn a_move_under_way_survives_its_leader() {
     assert_eq!(said(&desk.look()), "a:n1,n2");
 }
 
-/// A holder that does not let go keeps the service in the end, and whoever ordered hears of it in time.
+/// A holder that does not release the service eventually keeps it, and the operator gets a response in time.
 #[test]
 fn a_move_that_does_not_happen_ends() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");
@@ -29,7 +29,7 @@ fn a_move_that_does_not_happen_ends() {
     assert_eq!(said(&desk.after(MOVE_MAX - ORDER_MAX)), "a:n1,n2");
 }
 
-/// A release where nobody else can have it is undone by naming the node, also within the hold-down.
+/// A release with no other eligible node is reverted by a move that names the node, even during the hold-down.
 #[test]
 fn a_move_to_who_was_released_a_moment_ago_gives_it_back() {
     let mut desk = Desk::new("n1 n2:unfit", "a", "a@n1");
@@ -39,7 +39,7 @@ fn a_move_to_who_was_released_a_moment_ago_gives_it_back() {
     desk.commit(effects);
     desk.released("a");
     assert_eq!(said(&desk.after(ms(20))), "1: n1 released a");
-    // Without a name it is not given back.
+    // A move without a target does not return the service.
     let answer = said(&desk.step(Event::Order(2, Order::Move(service("a"), None))));
     assert_eq!(
         answer,
@@ -53,7 +53,7 @@ fn a_move_to_who_was_released_a_moment_ago_gives_it_back() {
     assert_eq!(said(&desk.after(ms(20))), "3: n1 now holds a");
 }
 
-/// It would be taken back from it at once.
+/// The placement would revert such a move immediately.
 #[test]
 fn nothing_is_moved_to_a_dry_run_beside_a_real_node() {
     let mut desk = Desk::new("n1 n2:dry n3:drained", "a", "a@n1");
@@ -70,12 +70,12 @@ fn nothing_is_moved_to_a_dry_run_beside_a_real_node() {
         to(&mut desk, 2, "n3"),
         "2 refused: cannot move a to n3: the node is drained: taskd vip undrain n3"
     );
-    // With the real one unable it may go there, and does.
+    // Once the real node is unhealthy, the move is accepted.
     desk.cluster.nodes.get_mut(&node("n1")).unwrap().services.insert(service("a"), local(true));
     assert_eq!(to(&mut desk, 3, "n2"), "a:n2,n1");
 }
 
-/// Nobody has it and its successors could take it; but they were not asked.
+/// The service has no holder, and its successors could take it, but the operator has named a target.
 #[test]
 fn a_move_does_not_wait_for_a_succession() {
     let mut desk = Desk::new("n1 n2 n3", "a", "a@n1");
@@ -107,7 +107,7 @@ fn an_order_to_a_leader_that_knows_nothing_yet_waits_its_time() {
     assert_eq!(said(&desk.placer.end()), "2 refused: this node is not the leader");
 }
 
-/// The applied configuration cannot be read any more, in the middle of a move.
+/// The applied configuration becomes unreadable during a move.
 #[test]
 fn an_order_is_answered_also_when_nothing_is_known_any_more() {
     let mut desk = Desk::new("n1 n2", "a", "a@n1");

@@ -73,7 +73,7 @@ impl Simulation {
         }
     }
 
-    /// Lets the node notice that its connection was lost or restored, and give up its session if the loss lasts.
+    /// Makes the node detect that its connection was lost or restored, and abandon its session if the loss persists.
     pub(super) fn notice_connection(&mut self, n: usize) {
         let process = self.nodes[n].process;
         let wait = self.rng.random_range(1..self.setup.timeout / 2);

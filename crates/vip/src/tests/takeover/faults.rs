@@ -1,4 +1,4 @@
-//! What befalls the world.
+//! Fault injection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use super::simulation::{NODES, Run, Simulation};
 use crate::holder::{Assigned, Event};
 
 impl Simulation {
-    /// Something befalls it; what and where is drawn.
+    /// Injects a random fault on a random node.
     pub(super) fn inject_fault(&mut self) {
         if self.setup.failsafe && self.rng.random_bool(0.4) {
             return self.inject_failsafe_fault();
         }
         let n = self.rng.random_range(0..NODES);
         match self.rng.random_range(0..100) {
-            // The leader writes another order, sometimes without some, sometimes empty.
+            // The leader writes a new assignment, which sometimes omits some or all nodes.
             0..=14 => self.reassign(),
             15..=16 => {
                 self.service.assignment = None;
@@ -29,7 +29,7 @@ impl Simulation {
                 let cut = !self.nodes[n].cut;
                 self.cut(n, cut);
             }
-            // The process is stopped.
+            // The process is paused.
             29..=40 => {
                 let until = self.now + self.rng.random_range(100..9000);
                 if self.nodes[n].run == Run::Up {
@@ -50,7 +50,7 @@ impl Simulation {
                 self.core_event(n, Event::Grace(Duration::from_millis(ms)));
             }
             74..=79 => {
-                // Somebody removes the address by hand.
+                // An operator removes the address manually.
                 if self.kernel_remove(n) {
                     self.log(format!("somebody removes the address of n{n}"));
                     self.core_event(n, Event::Vanished("172.0.20.241".to_owned()));
@@ -65,7 +65,7 @@ impl Simulation {
                 self.core_event(n, Event::LinkUp);
             }
             _ => {
-                // What a node believes of the others is old, or wrong.
+                // The node's view of the other nodes is outdated or wrong.
                 let able: BTreeSet<_> = (0..NODES)
                     .filter(|_| self.rng.random_bool(0.5))
                     .map(|n| self.nodes[n].name.clone())
@@ -93,7 +93,7 @@ impl Simulation {
         self.changed(Doc::Assignment);
     }
 
-    /// Everything is well from here on.
+    /// Clears all faults, and stops injecting new ones.
     pub(super) fn heal(&mut self) {
         self.log("all is well from here on".to_owned());
         self.well = true;
@@ -103,7 +103,7 @@ impl Simulation {
             self.cut(n, false);
             self.nodes[n].paused_until = self.nodes[n].paused_until.min(self.now);
             if self.nodes[n].stopping {
-                // It comes back as any stopped one does.
+                // The node restarts like any stopped node.
                 self.crash(n, false);
             }
         }
@@ -114,7 +114,7 @@ impl Simulation {
         }
     }
 
-    /// What a node knows when all is well.
+    /// Reports to a node that it and all of its peers are healthy.
     pub(super) fn tell_well(&mut self, n: usize) {
         let able: BTreeSet<_> = self.nodes.iter().map(|node| node.name.clone()).collect();
         self.core_event(n, Event::Fitness(None));

@@ -1,4 +1,4 @@
-//! Kernels, and what may never be seen in them.
+//! The simulated kernels and their invariants.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -30,8 +30,8 @@ impl Simulation {
         }
     }
 
-    /// Nobody else has it. An address that was written too late and is removed by the very next instruction does not
-    /// count: see `writer`.
+    /// Checks that no other node has the address. An address that was written too late and is removed by the very next
+    /// instruction does not count; see `writer`.
     pub(super) fn look_for_two(&mut self, n: usize) {
         let has = |n: &usize| self.nodes[*n].kernel.is_some();
         if let Some(other) = (0..NODES).find(|other| *other != n && has(other) && has(&n)) {
@@ -43,7 +43,7 @@ impl Simulation {
         self.nodes[n].kernel.take().is_some()
     }
 
-    /// Addresses of running processes without a lease; and lifetimes that reach beyond what a successor waits.
+    /// Checks for addresses of running processes without a lease or a promise, and for lifetimes that exceed a successor's wait.
     pub(super) fn look_for_strays(&mut self) {
         for n in 0..NODES {
             let inside = !self.remaining(n).lease.is_zero() || self.now < self.nodes[n].promised;

@@ -1,4 +1,4 @@
-//! What nodes and the coordination service say to each other, late, or never; and the leases that follow from it.
+//! Delayed or lost messages between the nodes and the coordination service, and the resulting leases.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Simulation {
             self.notice_connection(n);
         }
         if !cut && let Some(session) = self.nodes[n].session {
-            // Followers look at everything again.
+            // The followers read every document again.
             for doc in [Doc::Assignment, Doc::Term, Doc::Holder] {
                 let wait = self.latency();
                 self.after(wait, Happens::Read { n, session, doc });
@@ -61,7 +61,7 @@ impl Simulation {
         }
     }
 
-    /// In the order in which it was said, as on one connection.
+    /// Sends a message to a node. Messages arrive in sequence, as on one connection.
     pub(super) fn tell(&mut self, n: usize, say: Say) {
         let at = (self.now + self.latency()).max(self.nodes[n].hears_until);
         self.nodes[n].hears_until = at;

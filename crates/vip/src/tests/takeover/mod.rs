@@ -1,9 +1,10 @@
 //! Simulates three nodes that compete for one address. The model has a coordination service whose sessions expire, a network that
-//! delays, loses answers and is cut, kernels that remove addresses about a second late, processes that are killed, paused (even
-//! between two instructions) and restarted, and guards that may fail. After every step no two kernels may have the address.
+//! delays messages, loses responses and is partitioned, kernels that remove addresses about a second late, processes that are
+//! killed, paused (even between two instructions) and restarted, and guards that may fail. After every step no two kernels may
+//! have the address.
 //!
-//! Some parts are deliberately worse than reality: peers' reports and assignments change at random, and probes of the network
-//! are unreliable, so that they protect nothing.
+//! Some parts are deliberately worse than reality: peers' reports and assignments change at random, and probes of the network are
+//! unreliable, so that they protect nothing.
 //!
 //! The tests in this file run without failsafe mode, and those in `outages` with it.
 
@@ -19,7 +20,7 @@ mod simulation;
 use failpoints::{Bug, Failpoints};
 use simulation::{Setup, Simulation};
 
-/// Runs within which a planted bug has to be found.
+/// Number of runs within which an injected bug has to be found.
 const HUNT: u64 = 1500;
 
 fn run(seed: u64, failpoints: &Failpoints) -> Result<Simulation, String> {
@@ -44,7 +45,7 @@ fn no_two_kernels_have_the_address_and_everything_recovers() {
             Err(error) => panic!("seed {seed}: {error}"),
         }
     }
-    // It is no proof of anything if nothing happened.
+    // The runs prove nothing unless they exercise the protocol.
     assert!(takes > runs * 5, "{takes} takes");
     assert!(waits > runs * 2, "{waits} of them waited for a term that was not free");
     assert!(puts > runs * 30, "{puts} writings of the address");
@@ -58,12 +59,12 @@ fn a_seed_is_a_history() {
     assert_ne!(trace(7), trace(8));
 }
 
-/// The first seed that finds it, and what it found.
+/// Asserts that the first seed that exposes `bug` reports the `expected` violation.
 fn hunt(bug: Bug, expected: &str) {
     hunt_past(bug, "nothing", expected);
 }
 
-/// As [`hunt`], where the bug has another consequence as well, which does no harm and may be found first.
+/// Like [`hunt`], but skips a `harmless` consequence of the bug that may be found first.
 fn hunt_past(bug: Bug, harmless: &str, expected: &str) {
     let failpoints = bug.planted();
     for seed in 0..HUNT {
@@ -100,11 +101,11 @@ fn finds_planted_release_before_removal() {
 
 #[test]
 fn finds_planted_keep_on_without_session() {
-    // A release that its session took along is waited for without end.
+    // With this bug, a release that was lost with its session is awaited forever.
     hunt_past(Bug::KeepOnWithoutSession, "did not recover", "outside of its lease");
 }
 
-/// Not only the rule that it breaks: two kernels with the address at the same time.
+/// The bug must cause an actual duplicate address, not only a violation of the waiting rule.
 #[test]
 #[ignore = "long: checks the tests with a planted bug"]
 fn a_missing_grace_is_seen_in_the_kernels() {

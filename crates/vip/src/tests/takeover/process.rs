@@ -1,4 +1,4 @@
-//! Processes: they start and end, and carry out what their cores want.
+//! Simulated processes, which start, exit and execute the effects of their cores.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +16,7 @@ impl Simulation {
         if self.nodes[n].run == Run::Up {
             return;
         }
-        // Its first act.
+        // The startup cleanup.
         self.kernel_remove(n);
         let failpoints = self.failpoints.clone();
         let settings = Settings {
@@ -31,7 +31,7 @@ impl Simulation {
             && self.rng.random_bool(0.3)
             && self.service.sessions.get(&old).is_some_and(|session| session.alive)
         {
-            // It knew its own session of before, and ends it now that nothing is left of it.
+            // The node knows its previous session, and closes it now that its addresses are gone.
             self.expire(old);
         }
         let node = &mut self.nodes[n];
@@ -61,7 +61,7 @@ impl Simulation {
         self.after(wait, Happens::ToNode { n, process, say: Say::SessionUp(session) });
     }
 
-    /// Its process ends without a word; or its machine.
+    /// Kills the node's process, or powers off its `machine`.
     pub(super) fn crash(&mut self, n: usize, machine: bool) {
         if self.nodes[n].run == Run::Down {
             return;
@@ -86,7 +86,7 @@ impl Simulation {
         self.nodes[n].paused_until > self.now || self.nodes[n].core.is_none()
     }
 
-    /// What a node hears from its own machine.
+    /// Delivers an event from the node's own machine.
     pub(super) fn core_event(&mut self, n: usize, event: Event) {
         if event == Event::Stop {
             self.nodes[n].stopping = true;
@@ -197,7 +197,7 @@ impl Simulation {
         self.after(wait, Happens::ToNode { n, process, say: Say::Core(event) });
     }
 
-    /// Writes the address, as the driver does; the process may stand still between any two of its steps.
+    /// Writes the address as the driver does. The process may be paused between any two steps.
     pub(super) fn put(&mut self, n: usize, grace: Duration) -> Option<Event> {
         let fresh = Duration::from_millis(self.setup.timeout - self.setup.margin);
         let process = self.nodes[n].process;
@@ -231,7 +231,7 @@ impl Simulation {
         }
     }
 
-    /// Now and then, the process is stopped right here.
+    /// Occasionally pauses the process at this point.
     pub(super) fn stand_still(&mut self, n: usize) {
         if self.well || !self.rng.random_bool(0.01) {
             return;

@@ -1,4 +1,4 @@
-//! The modelled coordination service: one virtual IP's documents, and sessions.
+//! The modeled coordination service: one virtual IP's documents, and sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use uuid::Uuid;
 use crate::holder::Assigned;
 use crate::store::Term;
 
-/// A session as the server knows it.
+/// The server's state of a session.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) node: usize,
-    /// Counts what was heard of it: an expiry that was due before is not.
+    /// The number of times that the session was renewed. An expiry that was scheduled before the latest renewal is ignored.
     pub(super) heard: u64,
     pub(super) alive: bool,
 }
@@ -24,7 +24,7 @@ pub(super) struct HolderNode {
     pub(super) take: Uuid,
 }
 
-/// The documents.
+/// The sessions and documents.
 #[derive(Debug)]
 pub(super) struct Service {
     pub(super) sessions: BTreeMap<u64, Session>,
@@ -34,7 +34,7 @@ pub(super) struct Service {
     pub(super) term: (i32, Term),
 }
 
-/// Which document changed.
+/// The document that has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doc {
     Assignment,
@@ -48,7 +48,7 @@ impl Service {
         Self { sessions: BTreeMap::new(), assignment: None, mark: 0, holder: None, term }
     }
 
-    /// `multi` [check assignment, create holder, set term]. What was found and what is recorded.
+    /// `multi` [check assignment, create holder, set term]. Returns the previous term and the recorded grace.
     pub(super) fn take(
         &mut self,
         session: u64,
@@ -74,7 +74,7 @@ impl Service {
         Ok((found, grace))
     }
 
-    /// `multi` [delete holder, set term free], or [delete holder, check term]. Whether it was done.
+    /// `multi` [delete holder, set term free], or [delete holder, check term]. Returns whether it succeeded.
     pub(super) fn release(&mut self, term_version: i32, free: bool, name: &proto::NodeId) -> bool {
         if self.holder.is_none() || self.term.0 != term_version {
             return false;
@@ -102,7 +102,7 @@ impl Service {
         self.holder.is_some() && self.term.0 == term_version
     }
 
-    /// A session ends; whether it held the service.
+    /// Expires a session, and returns whether it held the service.
     pub(super) fn expire(&mut self, session: u64) -> bool {
         if let Some(known) = self.sessions.get_mut(&session) {
             known.alive = false;

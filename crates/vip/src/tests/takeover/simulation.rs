@@ -1,4 +1,4 @@
-//! What there is, and what happens when.
+//! The simulation's state and event loop.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -19,16 +19,16 @@ use crate::holder::{Core, Event, Taken, Ticket};
 
 pub(super) const NODES: usize = 3;
 
-/// How long things befall the world, and how long it has to recover after that.
+/// The duration of fault injection. `RECOVERY_MS` is the time that the cluster then has to recover.
 pub(super) const FAULTS_MS: u64 = 60_000;
 pub(super) const RECOVERY_MS: u64 = 40_000;
 
-/// How long a process that runs may take to remove what it may not have: tries that fail included.
+/// The time within which a running process must remove an address that it may not have, including failed attempts.
 pub(super) const REMOVED_WITHIN_MS: u64 = 1000;
 
 pub(super) const PROBE_MS: u64 = 80;
 
-/// A core that is woken more often than that in one history spins.
+/// A core that is woken more often than this in one run is busy-looping.
 pub(super) const TICKS_MAX: u64 = 1000;
 
 /// The same in failsafe mode, in which cores poll their ledgers.
@@ -47,7 +47,7 @@ pub(super) struct Setup {
 impl Setup {
     pub(super) fn drawn(seed: u64) -> Self {
         match seed % 6 {
-            // A lease that reaches further than the longest lifetime.
+            // A lease that exceeds the longest address lifetime.
             5 => Self { timeout: 20_000, tick: 2000, margin: 2100, period: 1000, failsafe: false },
             even if even % 2 == 0 => {
                 Self { timeout: 4000, tick: 2000, margin: 2100, period: 667, failsafe: false }
@@ -63,13 +63,13 @@ pub(super) enum Run {
     Down,
 }
 
-/// A lease on what was taken.
+/// The lease on a taken service.
 #[derive(Clone, Debug)]
 pub(super) struct Hold {
     pub(super) id: u64,
     pub(super) term_version: i32,
     pub(super) until: u64,
-    /// What was last said of it.
+    /// Whether the lease was last reported as held.
     pub(super) held: bool,
 }
 
@@ -87,17 +87,17 @@ pub(super) struct Node {
     pub(super) stopping: bool,
     pub(super) paused_until: u64,
     pub(super) cut: bool,
-    /// Counts its processes.
+    /// The generation of the node's process, which changes at each start and crash.
     pub(super) process: u64,
     pub(super) core: Option<Core>,
-    /// What it hears while its core is at work, in the middle of a writing that was interrupted.
+    /// The node's current session.
     pub(super) session: Option<u64>,
     pub(super) hold: Option<Hold>,
     pub(super) wake: u64,
     pub(super) kernel: Option<There>,
-    /// Since when a running process has the address outside of its lease.
+    /// The time since which a running process has had the address outside of its lease.
     pub(super) astray: Option<u64>,
-    /// The present take: acknowledged at, and what it found recorded.
+    /// The time at which the current take was acknowledged, and the wait that the term required.
     pub(super) wait: Option<(u64, u64)>,
     pub(super) hears_until: u64,
     /// The latest take whose lease the core has kept.
@@ -128,9 +128,9 @@ pub(super) enum Say {
     },
     SessionUp(u64),
     SessionOver(u64),
-    /// The client notices whether it is connected.
+    /// The client detects whether it is connected.
     Connection,
-    /// The client gives up this session if it is still disconnected.
+    /// The client abandons this session if it is still disconnected.
     GiveUp(u64),
 }
 
@@ -152,7 +152,7 @@ pub(super) enum Happens {
     Fault,
 }
 
-/// What happened, for the tests that want something to have happened.
+/// Event counts, with which tests check that a run exercised the protocol.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) takes: u64,
@@ -247,7 +247,7 @@ impl Simulation {
         simulation
     }
 
-    /// One whole history.
+    /// Runs the fault and recovery periods, and checks the result.
     pub(super) fn live(&mut self) -> Result<(), String> {
         self.run_until(FAULTS_MS);
         self.heal();
@@ -330,7 +330,7 @@ impl Simulation {
             Happens::ToNode { n, process, say } => self.reach_node(n, process, say),
             Happens::ToService { n, session, ask } => {
                 if self.nodes[n].cut {
-                    // What only proves is not sent again.
+                    // Pings and lease probes are not resent.
                     if !matches!(ask, Ask::Ping | Ask::Prove { .. }) {
                         self.after(50, Happens::ToService { n, session, ask });
                     }

@@ -33,7 +33,7 @@ fn explains(node: &Node, words: &str) -> bool {
     vip::why(&view, None, &iscsi()).is_some_and(|why| why.reasons[0].contains(words))
 }
 
-/// Ends the node's session on its side only, so that the servers keep its `holder` for a session timeout.
+/// Abandons the node's session without closing it, so that the servers keep its `holder` for a session timeout.
 fn abandon_session(node: &mut Node) {
     node.handle.control(None);
     node.proxy.blackhole();

@@ -1,4 +1,4 @@
-//! The leader's writes: prepared, fenced, and taken away only from nobody.
+//! The leader's writes: creating a service's documents, fencing, and removing only services without a holder.
 
 use std::time::Duration;
 
@@ -57,13 +57,13 @@ async fn a_service_goes_when_its_addresses_have() {
     assert_eq!(remove(false).await, Removal::Done);
     assert!(!n1.exists(&layout().vip(&web())).await);
 
-    // A new one of that name, whose holder dies.
+    // A new service with the same name, whose holder fails.
     assert_eq!(n1.store.assign(&leading, &assignment(&["n2"])).await, Ok(0));
     take(&n2, 3, 0).await;
     n2.end().await;
     n1.absent(&layout().vip_holder(&web())).await;
     assert_eq!(remove(false).await, Removal::NotFree { node: Some(node("n2")), grace: GRACE });
-    // Nor is it free because nobody can read that it is not.
+    // An unreadable or missing term does not count as free either.
     let unknown = Removal::NotFree { node: None, grace: GRACE_MAX };
     n1.set(layout().vip_term(&web()), b"{").await;
     assert_eq!(remove(false).await, unknown);
@@ -74,7 +74,7 @@ async fn a_service_goes_when_its_addresses_have() {
     n1.end().await;
 }
 
-/// Only a service of which there was nothing at all is free.
+/// Only an entirely new service starts with a free term.
 #[tokio::test]
 async fn a_term_that_somebody_deletes_is_written_again_and_is_not_free() {
     let coordinator = harness::coordinator().await;
@@ -88,7 +88,7 @@ async fn a_term_that_somebody_deletes_is_written_again_and_is_not_free() {
     assert_eq!(n1.store.term(&web()).await.unwrap(), Some(Term::Unknown));
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
     assert_eq!(take(&n1, 2, 1).await.wait, GRACE_MAX);
-    // Without a leader, its holder goes all the same, and leaves a term behind.
+    // Without a leader, the holder can still disown the service, which recreates the term.
     delete(layout().vip_term(&web())).await;
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
     assert_eq!(n1.store.term(&web()).await.unwrap(), Some(Term::Unknown));

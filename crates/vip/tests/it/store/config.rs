@@ -1,4 +1,4 @@
-//! The configuration: counted, compared and set, and kept.
+//! The configuration: revisions, compare-and-set, and history.
 
 use coord::Op;
 use harness::{Flow, Proxy};
@@ -117,7 +117,7 @@ async fn what_cannot_be_read_names_its_path_and_can_be_replaced() {
     let replaced = store.apply("# 3", None, &n1.node, 3).await.unwrap();
     assert!(replaced.now.revision > 2, "a revision never comes twice: {replaced:?}");
     assert_eq!(store.config().await.unwrap(), replaced.now);
-    // Also among the earlier ones.
+    // An unreadable revision in the history is reported with its path too.
     n1.write(Op::Set { path: layout().config_history(1), data: b"junk".to_vec(), version: None }).await;
     assert!(store.config_at(1).await.unwrap_err().to_string().contains("/taskd/config/0000000001"));
     let kept: Vec<u64> = store.config_history().await.unwrap().iter().map(|entry| entry.revision).collect();

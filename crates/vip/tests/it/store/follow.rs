@@ -1,4 +1,4 @@
-//! Changes as they are delivered.
+//! The delivery of document changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl Seen {
         tokio::time::timeout(SOON, self.0.next()).await.expect("something changes")
     }
 
-    /// The first change that is wanted; what comes before it is none of this test's.
+    /// Returns the first change that `wanted` selects, and discards earlier ones.
     async fn until(&mut self, what: &str, wanted: impl Fn(&Change) -> bool) -> Change {
         let found = tokio::time::timeout(SOON, async {
             loop {
@@ -51,7 +51,7 @@ async fn everything_once_and_then_each_change() {
     let hosts = coordinator.hosts();
     let (n1, n2) = (Party::start(hosts.clone(), "n1").await, Party::start(hosts, "n2").await);
     let mut seen = Seen::start(&n1);
-    // Also of what is not there: until then it is not known.
+    // Missing and empty documents are reported too, because their state is unknown until then.
     let mut first = Vec::new();
     for _ in 0..4 {
         first.push(seen.next().await.expect("it goes on"));
@@ -112,7 +112,7 @@ async fn everything_once_and_then_each_change() {
     )
     .await;
 
-    // It dies with its session: everything of it goes, and nothing else.
+    // The node's ephemeral documents disappear with its session, and nothing else does.
     n2.end().await;
     let mut rest: BTreeSet<&str> = ["holder", "nodes"].into();
     while !rest.is_empty() {
@@ -140,7 +140,7 @@ async fn what_cannot_be_read_names_its_path_and_stops_nobody_else() {
     n1.store.assign(&leading, &db).await.unwrap();
     n1.set(layout().vip_assignment(&web()), b"{").await;
     n1.set(layout().drained(), b"[]").await;
-    // What a backup tool writes back, and what nobody of us would have written.
+    // A persistent holder, as a backup tool would restore it, and entries that taskd would never write.
     n1.store.link().ensure(&layout().vip_holder(&web())).await.unwrap();
     n1.store.link().ensure(&format!("{}/NOT A SERVICE", layout().vips())).await.unwrap();
     n1.set(layout().vip_term(&"db".parse().unwrap()), b"").await;
@@ -163,7 +163,7 @@ async fn what_cannot_be_read_names_its_path_and_stops_nobody_else() {
             Change::Drained(Err(found)) => _ = garbage.insert(("".into(), found.path)),
             Change::Assignment(service, Ok(Some(_))) => _ = good.insert(format!("{service} assignment")),
             Change::Holder(service, Ok(None)) => _ = good.insert(format!("{service} holder")),
-            // It is there, and says nothing that could be relied on.
+            // An unreadable report is replaced by a placeholder without services.
             Change::Report(_, Ok(Some(found))) => stand_in = Some(found.value),
             Change::Term(service, Ok(Some(found))) if service != web() => {
                 assert_eq!(found.value, Term::Unknown);
@@ -182,7 +182,7 @@ async fn what_cannot_be_read_names_its_path_and_stops_nobody_else() {
     let stand_in = stand_in.expect("it was waited for");
     assert!(stand_in.unreadable.is_some_and(|why| why.contains(&newer)) && stand_in.services.is_empty());
 
-    // Repaired, it is followed again.
+    // A repaired document is delivered again.
     n1.store.assign(&leading, &assignment(&["n2"])).await.unwrap();
     seen.until("the assignment", |change| matches!(change, Change::Assignment(_, Ok(Some(_))))).await;
     n1.end().await;

@@ -1,4 +1,4 @@
-//! What nodes say of themselves, and who is to hold nothing.
+//! Node reports and drained nodes.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ async fn a_report_lives_with_its_session_and_is_no_other_sessions() {
     n1.end().await;
     twin.absent(&layout().vip_node(&n1_node)).await;
     twin.store.put_report(&report(&twin, false)).await.unwrap();
-    // One that nobody wrote who should.
+    // A report that no node has written.
     twin.store.link().ensure(&layout().vip_node(&node("n3"))).await.unwrap();
     let seen = twin.store.reports().await.unwrap();
     assert_eq!(seen.get(&n1_node), Some(&Ok(report(&twin, false))));

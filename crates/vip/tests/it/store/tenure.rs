@@ -1,4 +1,4 @@
-//! Takes and releases: by whom, when, and what is left of those that nobody waited for.
+//! Takes and releases, including concurrent and cancelled ones, and those whose responses are lost.
 
 use std::future::Future;
 use std::pin::pin;
@@ -51,13 +51,14 @@ async fn only_after_a_release_is_there_no_wait() {
     assert_eq!(n1.store.release(&first, Uuid::from_u128(12)).await, Ok(Release::NotOurs), "once is enough");
     let second = take(&n2, 2, 0, Duration::from_millis(500)).await.unwrap();
     assert_eq!((second.wait, second.grace), (Duration::ZERO, Duration::from_millis(500)));
-    // What is another's now, an earlier take cannot give up.
+    // An earlier take cannot release a service that another node now holds.
     assert_eq!(n1.store.release(&first, Uuid::from_u128(13)).await, Ok(Release::NotOurs));
     assert_eq!(n1.store.withdraw(&first).await, Ok(Release::NotOurs));
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::NotOurs));
     assert!(n2.exists(&layout().vip_holder(&web())).await);
 
-    // It dies: whoever takes waits what was recorded, records the larger, and hands that on if it had not waited.
+    // The holder fails. The next one waits for the recorded grace, records the larger grace, and passes it on if it withdraws
+    // early.
     n2.end().await;
     n1.absent(&layout().vip_holder(&web())).await;
     let third = take(&n1, 3, 0, Duration::from_millis(300)).await.unwrap();
@@ -65,10 +66,10 @@ async fn only_after_a_release_is_there_no_wait() {
     assert_eq!(n1.store.withdraw(&third).await, Ok(Release::Done));
     let fourth = take(&n1, 4, 0, GRACE).await.unwrap();
     assert_eq!((fourth.wait, fourth.grace), (Duration::from_millis(500), GRACE));
-    // A holder that nobody here knows of any more goes as well, and is waited for.
+    // An orphaned holder can be removed too, and the next holder waits.
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
     assert_eq!(take(&n1, 5, 0, GRACE).await.unwrap().wait, GRACE);
-    // Also if somebody has deleted the term meanwhile.
+    // That also works if the term was deleted meanwhile.
     n1.write(Op::Delete { path: layout().vip_term(&web()), version: None }).await;
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
     assert!(!n1.exists(&layout().vip_holder(&web())).await);
@@ -91,7 +92,7 @@ async fn a_take_is_refused_for_what_has_changed() {
     n2.end().await;
 }
 
-/// Whoever had it may have its addresses for as long as any grace is; afterwards everything is as ever.
+/// The previous holder may have its addresses for up to the maximum grace. After the next release, the wait is normal again.
 #[tokio::test]
 async fn a_term_that_somebody_edits_is_waited_out_and_written_again() {
     let coordinator = harness::coordinator().await;
@@ -100,7 +101,7 @@ async fn a_term_that_somebody_edits_is_waited_out_and_written_again() {
     let lost = take(&n1, 1, 0, GRACE).await.unwrap();
     n2.set(layout().vip_term(&web()), b"{\"state\":\"lost\"}").await;
     assert_eq!(n1.store.term(&web()).await.unwrap(), Some(Term::Unknown));
-    // Its holder is proved no more, and cannot say that its addresses are gone; but it can go.
+    // The holder's lease is lost, and it cannot mark the term as free, but it can disown the service.
     assert_eq!(n1.store.release(&lost, Uuid::from_u128(11)).await, Ok(Release::NotOurs));
     assert_eq!(take(&n2, 2, 0, GRACE).await, Err(TakeError::Refused(Refusal::Held)));
     assert_eq!(n1.store.disown(&web()).await, Ok(Release::Done));
@@ -109,7 +110,7 @@ async fn a_term_that_somebody_edits_is_waited_out_and_written_again() {
     assert_eq!((second.wait, second.grace), (GRACE_MAX, GRACE_MAX));
     let held = Term::Held { node: node("n2"), take: Uuid::from_u128(2), grace: GRACE_MAX };
     assert_eq!(n1.store.term(&web()).await.unwrap(), Some(held));
-    // It goes before it has waited: the next one waits as long.
+    // The holder withdraws before its wait is over, so the next one waits equally long.
     assert_eq!(n2.store.withdraw(&second).await, Ok(Release::Done));
     let third = take(&n1, 3, 0, GRACE).await.unwrap();
     assert_eq!(third.wait, GRACE_MAX);
@@ -120,7 +121,7 @@ async fn a_term_that_somebody_edits_is_waited_out_and_written_again() {
     n2.end().await;
 }
 
-/// Of two who try at the same moment exactly one takes it, and the other is told so.
+/// Of two concurrent takes, exactly one succeeds, and the other is rejected.
 #[tokio::test]
 async fn of_two_who_take_at_once_one_does() {
     let coordinator = harness::coordinator().await;
@@ -186,7 +187,7 @@ async fn a_take_that_nobody_waits_for_leaves_no_holder() {
         .await;
     }
     n2.absent(&path).await;
-    // And the next one, of the same session, is not what is undone.
+    // The undo does not affect the next take in the same session.
     let taken = take(&n1, 2, 0, GRACE).await.unwrap();
     assert_eq!(taken.wait, GRACE, "nobody knows what became of the first");
     n1.store.link().sync("/").await.unwrap();
@@ -223,7 +224,7 @@ async fn a_take_and_a_release_whose_answers_are_lost_are_found_out() {
     let free = Term::Free { node: Some(node("n1")), release: Some(Uuid::from_u128(11)) };
     assert_eq!(n2.store.term(&web()).await.unwrap(), Some(free));
 
-    // Lost, and taken by another before it can be found out: that one's stays.
+    // The response is lost, and another node takes the service before the read-back. That node remains the holder.
     let taken = take(&n1, 2, 0, GRACE).await.unwrap();
     deaf();
     let (released, other) = tokio::join!(n1.store.release(&taken, Uuid::from_u128(12)), async {
@@ -238,7 +239,7 @@ async fn a_take_and_a_release_whose_answers_are_lost_are_found_out() {
     n2.end().await;
 }
 
-/// Knows whether a future that is polled by hand wants to be polled again.
+/// A waker that records whether a manually polled future needs to be polled again.
 #[derive(Clone)]
 struct Woken(Arc<AtomicBool>);
 
@@ -261,7 +262,7 @@ impl Woken {
     }
 }
 
-/// Runs something that reads that many times and then writes; calls `before` when it has read and not yet written.
+/// Runs `work`, which reads `reads` times and then writes. Calls `before` between the reads and the write.
 pub(crate) async fn until_it_writes<F: Future>(reads: usize, work: F, before: impl FnOnce()) -> F::Output {
     let mut work = Box::pin(work);
     let woken = Woken::default();

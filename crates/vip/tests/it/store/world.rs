@@ -1,4 +1,4 @@
-//! What these tests share.
+//! Shared fixtures of the store tests.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use proto::{ClusterId, Epoch, FencingToken, Incarnation, NodeId};
 use uuid::Uuid;
 use vip::store::{Assignment, Holder, Store};
 
-/// However busy the machine is.
+/// A timeout that suffices even on a busy machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 pub(crate) fn layout() -> Layout {
@@ -27,7 +27,7 @@ pub(crate) fn node(name: &str) -> NodeId {
     name.parse().expect("a node's name")
 }
 
-/// A node, as far as documents are concerned.
+/// A node, reduced to its session and its store.
 pub(crate) struct Party {
     pub(crate) session: Session,
     pub(crate) store: Store,
@@ -36,7 +36,7 @@ pub(crate) struct Party {
 }
 
 impl Party {
-    /// With everything in place that a node creates when it joins.
+    /// Opens a session, and creates the znodes that a node creates when it joins.
     pub(crate) async fn start(hosts: impl Into<String>, name: &str) -> Self {
         let options = Options {
             session_timeout: Duration::from_secs(10),
@@ -71,7 +71,7 @@ impl Party {
         self.write(Op::Set { path, data: data.to_vec(), version: None }).await;
     }
 
-    /// Leads from now on.
+    /// Starts a term of leadership for this node.
     pub(crate) async fn elect(&self) -> Term {
         let epoch_path = layout().epoch();
         self.set(epoch_path.clone(), self.node.as_str().as_bytes()).await;

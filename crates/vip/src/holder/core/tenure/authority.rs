@@ -1,4 +1,4 @@
-//! The authority to have a service's addresses, which lasts until both the lease and the promise have ended.
+//! The authority to have a service's addresses, which lasts until both the lease and the promise have expired.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ impl Tenure {
         self.lapsed_since = None;
     }
 
-    /// Returns when to renew the lifetimes of the addresses; none if they cannot be extended. That is now if the authority was
-    /// confirmed again, or later if the lease is longer than the longest lifetime.
+    /// Returns when to renew the lifetimes of the addresses: now if the authority was confirmed again, or later if the lease
+    /// exceeds the longest lifetime. Returns `None` if they cannot be extended.
     pub(super) fn write_again(&mut self, in_kernel: InKernel, now: Instant) -> Option<Instant> {
         let proved = std::mem::take(&mut self.refresh) && self.outlives(in_kernel, now);
         let at = if proved { now } else { now.max(in_kernel.at + REFRESH_AFTER) };
@@ -56,11 +56,11 @@ impl Core {
         }
     }
 
-    /// Ends an authority whose deadline has passed. The guard removes the addresses at that deadline, and the kernel may report
-    /// this before the lapse is reported.
+    /// Expires an authority whose deadline has passed. The guard removes the addresses at that deadline, and the kernel may
+    /// report their removal before the lapse is reported.
     pub(super) fn check_deadline(&mut self, in_kernel: InKernel, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
-        // The end of the lease is unknown until its first renewal.
+        // The expiry of the lease is unknown until its first renewal.
         let is_lease_over = in_kernel.at < tenure.lease_until && tenure.lease_until <= now;
         if is_lease_over && tenure.promised_until.is_none_or(|until| until <= now) {
             self.lapsed(now);

@@ -3,7 +3,7 @@
 //! ```text
 //!          probe overdue, connection or session lost          a local fault without a lease
 //!   Leased ─────────────────────────────────────────▶ Asking ◀─────────────────────────────▶ Suspended
-//!      ▲                                                 │            the fault ends             │
+//!      ▲                                                 │            the fault clears           │
 //!      └───────── the lease is renewed, or the tenure is resumed in a new session ◀──────────────┘
 //! ```
 //!
@@ -21,8 +21,8 @@ use crate::holder::core::claim::LEDGER_POLL;
 use crate::holder::core::{Core, State};
 use crate::holder::{Effect, FAILSAFE_HOLDING, Note, PromiseWanted, SUPERSEDED, Ticket, can_be_promised};
 
-/// The time without authority after which a tenure ends. It must be shorter than the absence after which a node is removed from the
-/// roster, so that a dormant tenure always asks the node that has taken the service in the meantime.
+/// The time without authority after which a tenure is abandoned. It must be shorter than the absence after which a node is
+/// removed from the roster, so that a dormant tenure always queries the node that has taken the service in the meantime.
 const DORMANT_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The use that a tenure makes of promises.
@@ -32,7 +32,8 @@ enum Mode {
     #[default]
     Leased,
     Asking,
-    /// The node is unfit and cannot release the service. It requests no promises, which would delay a node that can reach ZooKeeper.
+    /// The node is unhealthy and cannot release the service. It requests no promises, which would delay a node that can reach
+    /// ZooKeeper.
     Suspended,
 }
 
@@ -123,7 +124,7 @@ impl Core {
     /// Decides whether the tenure needs promises.
     ///
     /// # Errors
-    /// The tenure must end, for this reason.
+    /// The tenure must be abandoned, for this reason.
     pub(super) fn advance_failsafe(&mut self, now: Instant) -> Result<(), String> {
         let (is_protected, is_connected) = (self.is_protected(), self.connected_since.is_some());
         let fault = self.fault().map(str::to_owned);

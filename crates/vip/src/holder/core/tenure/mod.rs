@@ -26,19 +26,19 @@ use crate::net::Foreign;
 /// Pause before the next check whether another machine still has one of the service's addresses.
 const BLOCKED_AGAIN: Duration = Duration::from_secs(1);
 
-/// Number of times in a row that the check for other machines with the same addresses may fail, before the node counts as unfit
-/// for the service. `PROBE_AGAIN` is the pause in between.
+/// Number of consecutive failed conflict probes after which the node counts as unhealthy for the service. `PROBE_AGAIN` is the
+/// pause between them.
 const PROBE_FAILURES_MAX: u32 = 3;
 const PROBE_AGAIN: Duration = Duration::from_millis(250);
 
-/// Time after which the check for other machines with the same addresses counts as failed. That only happens if its result is
-/// lost, because the check has a shorter deadline of its own.
+/// Time after which a conflict probe counts as failed. That happens only if its result is lost, because the probe has a shorter
+/// deadline of its own.
 const PROBE_MAX: Duration = Duration::from_secs(5);
 
-/// Time for which a check that found no other machine with the same addresses stays valid.
+/// Time for which the result of a probe that found no conflict remains valid.
 const CLEAR_MAX: Duration = Duration::from_secs(1);
 
-/// Time after which a service is given up if its lease has run out and could not be confirmed again. In failsafe mode, only time
+/// Time after which a service is abandoned if its lease has expired and could not be confirmed again. In failsafe mode, only time
 /// with a connection counts.
 const LAPSED_MAX: Duration = Duration::from_secs(120);
 
@@ -55,7 +55,7 @@ pub(super) struct InKernel {
 }
 
 impl InKernel {
-    /// Returns the time by which the kernel has removed the addresses, even if nobody else does.
+    /// Returns the time by which the kernel has removed the addresses, even if no process does.
     pub(super) fn gone_by(&self) -> Instant {
         self.expires() + KERNEL_SLACK
     }
@@ -65,7 +65,7 @@ impl InKernel {
     }
 }
 
-/// State of the question whether another machine has the addresses.
+/// State of the probe for other machines that have the addresses.
 #[derive(Clone, Debug)]
 enum Probe {
     Idle { not_before: Instant },
@@ -127,11 +127,11 @@ impl Tenure {
         failpoints: &Failpoints,
         own_grace: Duration,
     ) -> Self {
-        // The wait applies even after an earlier incarnation of this very node, whose addresses the start-up cleaning has
-        // removed. The term names a node, not a machine: a clone of it, or a container whose old network namespace still exists,
-        // may have the addresses where no cleaning looks. The earlier incarnation may also have been waiting for another node's
-        // addresses. Skipping the wait would need the take, the boot id, the network namespace and the end of the wait on disk
-        // before each put: one more fsync in every takeover, only to speed up restarts after a crash.
+        // The wait applies even after an earlier incarnation of this node, whose addresses the startup cleanup has removed. The
+        // term names a node, not a machine: a clone, or a container whose old network namespace still exists, may have the
+        // addresses out of the cleanup's reach. The earlier incarnation may also have been waiting for another node's addresses.
+        // Skipping the wait would need the take, the boot ID, the network namespace and the end of the wait on disk before each
+        // put: one more fsync in every takeover, only to speed up restarts after a crash.
         let wait = match taken.wait {
             _ if failpoints.injects(Bug::NoTakeoverGrace) => Duration::ZERO,
             wait if failpoints.injects(Bug::OwnGraceOnly) => wait.min(own_grace),
@@ -201,7 +201,7 @@ impl Tenure {
         self.up && self.has_authority() && self.leaving.is_none()
     }
 
-    /// Returns whether the release is being written to the coordination service. The lease is expected to end then.
+    /// Returns whether the release is being written to the coordination service. The lease is expected to be lost then.
     pub(super) fn is_releasing(&self) -> bool {
         matches!(self.leaving, Some(Leaving::Writing { .. }))
     }
@@ -264,7 +264,7 @@ impl Core {
             // No other node can take over, and the failure was probably due to the interface.
             Event::LinkUp if tenure.is_suspended() => self.backoff = None,
             Event::Redefined if tenure.leaving.is_none() => {
-                // The old entries stay on disk until the whole service is forgotten.
+                // The old entries stay on disk until all of the service's entries are removed.
                 tenure.down(now);
                 if self.disk != Disk::Clear {
                     self.disk = Disk::Outdated;
@@ -456,7 +456,7 @@ impl Core {
                 self.wake_at(since + PROBE_MAX);
             }
             Probe::Free { at } => {
-                // The answer is too old: probe again.
+                // The result is too old, so probe again.
                 if now > at + CLEAR_MAX {
                     ask = true;
                 } else if now >= tenure.wait_until && written && gone {

@@ -1,4 +1,4 @@
-//! Releasing a service: remove its addresses, then tell the coordination service.
+//! Releases a service: removes its addresses, then records the release in the coordination service.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use failpoints::Bug;
 use crate::holder::core::{Core, State};
 use crate::holder::{Effect, Refused, Ticket};
 
-/// Time after which a release counts as failed and is repeated. That only happens if the answer is lost, because the write has a
-/// shorter deadline of its own.
+/// Time after which a release counts as failed and is repeated. That only happens if the response is lost, because the write has
+/// a shorter deadline of its own.
 const RELEASE_MAX: Duration = Duration::from_secs(15);
 const RELEASE_AGAIN: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ pub(super) enum Leaving {
 }
 
 impl Core {
-    /// Returns why the service has to be released; none if it may stay.
+    /// Returns why the service has to be released, or `None` if it may stay.
     pub(super) fn reason_to_release(&self) -> Option<String> {
         let State::Taken(tenure) = &self.state else { return None };
         if tenure.is_detached() {
@@ -64,7 +64,7 @@ impl Core {
                 }
                 self.advance_release(now);
             }
-            // `remove_if_not_allowed` removes them; its answer continues here.
+            // `remove_if_not_allowed` removes the addresses, and the release continues when its result arrives.
             Some(Leaving::Removing) | None => {}
             Some(Leaving::Due { at }) if now >= at => {
                 let (term_version, free) = (tenure.term_version, tenure.waited);
@@ -72,7 +72,8 @@ impl Core {
                 if let Some(tenure) = self.tenure() {
                     tenure.leaving = Some(Leaving::Writing { ticket, since: now });
                 }
-                // The lease goes first: a probe that finds the holder gone would prove nothing for the node's other services.
+                // The lease is dropped first, because a lease probe that finds `holder` deleted would not renew the node's other
+                // services.
                 self.effects.extend([Effect::DropLease, Effect::Release { ticket, term_version, free }]);
                 self.wake_at(now + RELEASE_MAX);
             }

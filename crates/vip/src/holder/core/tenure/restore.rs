@@ -8,13 +8,13 @@ use super::InKernel;
 use crate::holder::Effect;
 use crate::holder::core::Core;
 
-/// Number of times within [`RESTORES_WINDOW`] that addresses are restored at once after another program removed them. After that,
-/// they are restored once per `RESTORE_PAUSE`, so that two programs do not fight in a tight loop.
+/// Number of times within [`RESTORES_WINDOW`] that addresses are restored immediately after another program removed them. After
+/// that, they are restored once per `RESTORE_PAUSE`, so that two programs do not fight in a tight loop.
 const RESTORES_MAX: usize = 10;
 const RESTORES_WINDOW: Duration = Duration::from_secs(10);
 const RESTORE_PAUSE: Duration = Duration::from_secs(1);
 
-/// An address that disappears this shortly before the end of its lifetime counts as expired, not as removed by another program.
+/// An address that disappears within this time before its expiry counts as expired, not as removed by another program.
 const EXPIRY_EARLY: Duration = Duration::from_millis(50);
 
 impl Core {

@@ -15,7 +15,7 @@ use crate::store::Term;
 /// The pause after an attempt to resume whose outcome is unknown.
 const RESUME_AGAIN: Duration = Duration::from_millis(200);
 
-/// The progress of a *detached* tenure, whose session has ended.
+/// The progress of a *detached* tenure, whose session was lost.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Resume {
     Due { at: Instant },
@@ -38,11 +38,11 @@ impl Tenure {
 }
 
 impl Core {
-    /// Ends the lease of the previous session, and keeps the tenure.
+    /// Drops the lease of the previous session, and keeps the tenure.
     pub(in crate::holder::core) fn detach(&mut self, now: Instant) {
         let Some(tenure) = self.tenure() else { return };
         if tenure.up && (tenure.lease_held || now < tenure.lease_until) {
-            // The lifetimes rely on a lease that has ended early. They are replaced by those that the promise permits.
+            // The lifetimes rely on a lease that was lost early. They are replaced by those that the promise permits.
             tenure.restore_at = Some(now);
         }
         (tenure.lease_held, tenure.lease_until) = (false, Instant::default());
@@ -53,7 +53,7 @@ impl Core {
     /// Takes the service again if the tenure is detached and the node has a session.
     ///
     /// # Errors
-    /// The tenure must end, for this reason. A detached tenure cannot release the service.
+    /// The tenure must be abandoned, for this reason. A detached tenure cannot release the service.
     pub(super) fn advance_resume(&mut self, now: Instant) -> Result<(), String> {
         let State::Taken(tenure) = &mut self.state else { return Ok(()) };
         let Some(resume) = tenure.resume else { return Ok(()) };
@@ -68,8 +68,8 @@ impl Core {
             Resume::Due { at } => at,
             Resume::Writing { since, .. } => since + TAKE_MAX,
         };
-        // While this node was not on the roster, an earlier holder could restore its addresses without asking it. The term does not
-        // show that, but admission and a promise both rule it out.
+        // While this node was not on the roster, an earlier holder could restore its addresses without its promise. The term does
+        // not show that, but admission and a promise both rule it out.
         let is_admitted = self.settings.ledger.as_ref().is_some_and(|it| it.standing() == Standing::Admitted);
         if now < due {
             self.wake_at(due);
