@@ -23,7 +23,7 @@ use crate::net::{Address, Backend, BackendKind, NetError};
 /// Address that an earlier run of the daemon left on the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leftover {
-    /// Service of the address; none if the database on disk does not contain the address.
+    /// Service of the address, or `None` if the database on disk does not contain the address.
     pub service: Option<ServiceName>,
     /// Name of the interface that has the address.
     pub interface: String,
@@ -51,7 +51,7 @@ pub enum Failure {
     /// The kernel did not list the machine's addresses.
     #[error("cannot list stale addresses on this node")]
     List(#[source] NetError),
-    /// The kernel did not answer within this time.
+    /// The kernel did not respond within this time.
     #[error("timed out after {} ms listing the kernel's addresses", .0.as_millis())]
     TooLate(Duration),
     /// Addresses that could not be removed, each with the reason.
@@ -62,8 +62,9 @@ pub enum Failure {
     Forget(#[source] WriteError),
 }
 
-/// Removes the addresses that an earlier run of the daemon left on this machine, and logs `Clean VIP for service: iscsi vip:
-/// 172.0.20.241` for each. `within` bounds the time for the kernel's answer, but not for updating the database afterwards.
+/// Removes the addresses that an earlier run of the daemon left on this machine, and logs
+/// `Clean VIP for service: iscsi vip: 172.0.20.241` for each. `within` bounds the time for the kernel's response, but not for
+/// updating the database afterwards.
 ///
 /// # Errors
 /// Some addresses may be left; the error names them. All others are removed even then.
@@ -182,7 +183,7 @@ mod tests {
         Address { link: 3, interface, address, ours, valid_for: Some(2) }
     }
 
-    /// Every row of the table in the module's documentation, and what else there may be.
+    /// Covers every row of the table in the module documentation, and further combinations.
     #[test]
     fn exactly_what_we_added_goes() {
         let no = || None::<Entry>;

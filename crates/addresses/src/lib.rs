@@ -4,13 +4,13 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`net`] | interfaces and addresses of the kernel, behind [`net::Backend`]: netlink, or a dry run |
-//! | [`announce`] | asks the network whether an address is free, and announces addresses (ARP and neighbour discovery) |
+//! | [`announce`] | probes whether an address is free, and announces addresses (ARP and neighbor discovery) |
 //! | [`local_db`] | the file that records each address before it is added |
 //! | [`clean`] | removes the addresses that an earlier daemon left |
 //! | [`guard`] | a process that removes the addresses when the daemon is dead or hangs |
 //! | [`program`] | runs external programs without the daemon's capabilities |
 //!
-//! The crate `vip` decides which node holds an address; this one knows no cluster.
+//! The crate `vip` decides which node holds an address; this crate has no knowledge of the cluster.
 
 pub mod announce;
 pub mod clean;

@@ -1,12 +1,12 @@
-//! Local database of the addresses that this node may have added. It names an address from before the kernel gets it until after
-//! the kernel has lost it.
+//! Local database of the addresses that this node may have added. An address is recorded before it is added to the kernel, and
+//! until after it was removed.
 //!
 //! ```text
 //! <data_dir>/vips.json     {"version":1,"addresses":[{"service":"iscsi","interface":"eth1",…},…]}
 //!                          crc32 8d3f00a1
 //! ```
 //!
-//! **Invariant** an address is in the file, on disk, before it is added, and stays there until it is known to be gone. A crash
+//! **Invariant:** an address is in the file, on disk, before it is added, and stays there until it is known to be gone. A crash
 //! can leave an entry without an address, which is harmless. The opposite would leave an address behind on kernels that keep no
 //! tags.
 //!
@@ -31,7 +31,7 @@ pub const FILE: &str = "vips.json";
 pub const UNREADABLE: &str = "vips.json.unreadable";
 
 const VERSION: u32 = 1;
-/// Upper bound on the database's file, enough for about ten thousand addresses. A longer file cannot come from this program.
+/// Upper bound on the database's file, enough for about ten thousand addresses. A longer file cannot have been written by taskd.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Address that this node may have added, as recorded on disk.
@@ -76,7 +76,7 @@ pub struct LocalDb(Arc<Inner>);
 struct Inner {
     path: PathBuf,
     lost: Option<String>,
-    /// Content that the file should have. Never locked during IO.
+    /// Content that the file should have. Never locked during I/O.
     wanted: Mutex<Wanted>,
     /// Number of the version that is in the file. Locked while writing.
     writer: Mutex<u64>,
@@ -91,7 +91,7 @@ struct Wanted {
 
 impl LocalDb {
     /// Opens the database in `data_dir`, whose lock the caller has to hold. A file that is damaged or of another version is
-    /// renamed and replaced by an empty database; [`lost`](Self::lost) says so.
+    /// renamed and replaced by an empty database; [`lost`](Self::lost) reports that.
     ///
     /// # Errors
     /// The file cannot be read or renamed.
@@ -105,12 +105,12 @@ impl LocalDb {
         Arc::clone(&self.0.wanted.lock().entries)
     }
 
-    /// Returns why the existing file could not be used, as a sentence; none if there was no problem.
+    /// Returns the reason why the existing file could not be used, as a sentence, or `None` if there was no problem.
     pub fn lost(&self) -> Option<&str> {
         self.0.lost.as_deref()
     }
 
-    /// Adds addresses, before the caller adds them to the kernel. They are on disk when the future ends.
+    /// Adds addresses, before the caller adds them to the kernel. They are on disk when the future resolves.
     ///
     /// # Errors
     /// The file could not be written. The addresses must not be added to the kernel.
@@ -121,10 +121,10 @@ impl LocalDb {
         self.written(self.change(|all| all.extend(entries)))
     }
 
-    /// Removes addresses that are no longer in the kernel. The change is on disk when the future ends.
+    /// Removes addresses that are no longer in the kernel. The change is on disk when the future resolves.
     ///
     /// # Errors
-    /// The file could not be written. That is harmless: the next write leaves the entries out, or the next start looks for the
+    /// The file could not be written. That is harmless: the next write omits the entries, or the next start checks for the
     /// addresses.
     ///
     /// # Cancel safety
@@ -230,7 +230,7 @@ fn decode(bytes: &[u8]) -> Result<BTreeSet<Entry>, String> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let content = lines.next().unwrap_or_default();
     let sum = lines.next().and_then(|line| std::str::from_utf8(line).ok()?.strip_prefix("crc32 "));
-    // Requires the end of the second line too, so that a truncated file is rejected.
+    // Requires the second line's terminator too, so that a truncated file is rejected.
     if sum != Some(&format!("{:08x}", crc32fast::hash(content)))
         || lines.next() != Some(b"")
         || lines.next().is_some()
@@ -298,7 +298,7 @@ mod tests {
         let all: Vec<Entry> = (1..20).map(|n| entry("iscsi", &format!("10.0.0.{n}/24"))).collect();
         let adds = all.iter().map(|entry| db.add(vec![entry.clone()]));
         futures::future::try_join_all(adds).await.unwrap();
-        // It was given up and is taken again; the job that takes it runs first.
+        // An address is released and taken again, and the write for the take runs first.
         let (removed, added) = (db.remove(all.clone()), db.add(vec![all[0].clone()]));
         added.await.unwrap();
         removed.await.unwrap();
@@ -310,7 +310,7 @@ mod tests {
     async fn a_write_that_failed_is_not_taken_for_done_the_next_time() {
         let dir = tempfile::tempdir().unwrap();
         let db = LocalDb::open(dir.path()).await.unwrap();
-        // A directory in the way of the temporary file.
+        // A directory at the path of the temporary file makes the write fail.
         let temporary = dir.path().join(FILE).with_extension("tmp");
         fs::create_dir(&temporary).unwrap();
         db.add(two()).await.unwrap_err();
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(decode(&fs::read(dir.path().join(FILE)).unwrap()).unwrap().len(), 2);
     }
 
-    /// Cut short anywhere, changed in any bit: it is put aside and said, and never read as something else.
+    /// A file that is truncated anywhere, or has any bit flipped, is rejected instead of being misread.
     #[test]
     fn a_file_that_is_not_whole_is_never_believed() {
         let whole = encode(&two().into_iter().collect());

@@ -1,5 +1,5 @@
-//! Runs an external program without the daemon's capabilities, in its own process group and with a deadline, and keeps the end of
-//! its output.
+//! Runs an external program without the daemon's capabilities, in its own process group and with a deadline, and captures the
+//! tail of its output.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -24,16 +24,16 @@ use crate::huge_pages;
 const TAIL_BYTES: usize = 2048;
 /// Maximum length of a program's line of output in a message, in characters.
 const LINE_CHARS_MAX: usize = 200;
-/// Number of bytes that are read from a program's output at once.
+/// Number of bytes per read of a program's output.
 const CHUNK_BYTES: usize = 4096;
-/// Upper bound on reads of a program's output after the program has ended, because its children may write forever. Twice the size
-/// of a pipe.
+/// Upper bound on reads of a program's output after the program has exited, because its children may write forever. Twice the
+/// size of a pipe.
 const LAST_READS: usize = 2 * 64 * 1024 / CHUNK_BYTES;
 
 /// Pause between two checks for children of a killed program.
 const CHILDREN_LOOK: Duration = Duration::from_millis(5);
-/// Upper bound on checks for children of a killed program. Without an init process that reaps orphans, dead children stay and
-/// look like running ones.
+/// Upper bound on checks for children of a killed program. Without an init process that reaps orphans, zombies remain and appear
+/// to be running.
 const CHILDREN_LOOKS: u32 = 200;
 
 /// Result of running a program.
@@ -45,7 +45,7 @@ pub struct Ran {
     pub stuck: Option<Group>,
 }
 
-/// User as whom a program runs.
+/// The user that a program runs as.
 #[derive(Clone, Debug)]
 pub struct Account(User);
 
@@ -53,7 +53,7 @@ impl Account {
     /// Looks up a user by name or number in the system's user database. Blocking.
     ///
     /// # Errors
-    /// The machine does not know the user, or this process may not run programs as that user.
+    /// The user does not exist, or this process may not run programs as that user.
     pub fn find(user: &str) -> io::Result<Self> {
         let found = match user.parse::<u32>() {
             Ok(id) => User::from_uid(id.into()),
@@ -66,7 +66,7 @@ impl Account {
         }
     }
 
-    /// Has `command` run as this user, without supplementary groups and with the user's own `HOME`, `USER`, `LOGNAME` and
+    /// Makes `command` run as this user, without supplementary groups and with the user's own `HOME`, `USER`, `LOGNAME` and
     /// `SHELL`. Changes nothing if this process already runs as that user.
     fn apply(&self, command: &mut std::process::Command) {
         let Self(user) = self;
@@ -84,8 +84,8 @@ pub async fn run(argv: &[String], env: &[(&str, &str)], within: Duration) -> Ran
     run_as(None, argv, env, &[], within).await
 }
 
-/// Runs the program and arguments in `argv` as `account`; none = as this process's user. If the program has not ended after `within`, it is killed, with its process group.
-/// The program does not inherit the variables in `withheld`.
+/// Runs the program and arguments in `argv` as `account`, or as this process's user if that is `None`. If the program has not
+/// exited after `within`, it is killed, with its process group. The program does not inherit the variables in `withheld`.
 ///
 /// # Cancel safety
 /// The process group is killed.
@@ -185,8 +185,8 @@ fn drop_inheritable_capabilities() -> io::Result<()> {
     Ok(set_capabilities(None, own)?)
 }
 
-/// Reads the program's output until the program ends, because it would block on a full pipe. Does not wait for the end of the
-/// output, because the program's children may keep it open.
+/// Reads the program's output until the program exits, because it would block on a full pipe. Does not wait for EOF, because the
+/// program's children may keep the pipe open.
 async fn read_until_end(
     group: &mut Group,
     output: &mut pipe::Receiver,
@@ -200,7 +200,7 @@ async fn read_until_end(
             status = group.child.wait() => break status,
             readable = output.readable(), if open => {
                 open = readable.is_ok() && read(output, &mut buffer, tail);
-                // Without this, a program that writes all the time would hide its own end.
+                // Without this, continuous output would prevent the program's exit from being detected.
                 tokio::task::yield_now().await;
             }
         }
@@ -214,7 +214,7 @@ async fn read_until_end(
     status
 }
 
-/// Reads the output that is available; returns false if the output has ended.
+/// Reads the available output. Returns false at EOF or after an error.
 fn read(output: &pipe::Receiver, buffer: &mut [u8], tail: &mut Tail) -> bool {
     match output.try_read(buffer) {
         Ok(0) => false,
@@ -247,14 +247,14 @@ pub struct Group {
 
 impl Group {
     fn kill(&mut self) {
-        // After the process was reaped, its id may belong to another one.
+        // After the process was reaped, its ID may belong to another one.
         if let Some(pid) = self.child.id() {
             let _ = killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
         }
     }
 
-    /// Waits until the program and its children are gone. For the children it waits only about a second, because dead children
-    /// may stay visible forever.
+    /// Waits until the program and its children are gone. For the children it waits only about a second, because zombies may
+    /// never be reaped.
     ///
     /// # Cancel safety
     /// Safe: call it again to continue.

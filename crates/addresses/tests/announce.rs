@@ -1,4 +1,5 @@
-//! Probes, announcements and conflicts between real kernels: two network namespaces on one cable, as root.
+//! Probes, announcements and conflicts on the real kernel, between two network namespaces that a veth pair connects. Requires
+//! root.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of tests, too")]
 
@@ -20,16 +21,16 @@ use vip::config::{Service, Vip};
 
 const NEAR: Mac = Mac([2, 0, 0, 0, 0, 0x0a]);
 const FAR: Mac = Mac([2, 0, 0, 0, 0, 0x0b]);
-/// Where neighbours think that the addresses are.
+/// The stale hardware address in the neighbors' entries.
 const OLD: Mac = Mac([2, 0, 0, 0, 0, 0x0c]);
 
-/// A test that this one starts again, as a program with fewer rights.
+/// The environment variable that is set when a test re-executes itself with fewer capabilities.
 const INSIDE: &str = "TASKD_VIP_TEST_INSIDE";
 
-/// Generous: what is waited for comes at once, but this machine may be busy.
+/// A generous timeout: the awaited events are immediate, but the machine may be busy.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Two machines on a cable, `eth1` each; and on another one, `eth2`, which has nothing to do with it.
+/// Two namespaces, connected through `eth1` and through an unrelated second link, `eth2`.
 struct Cable {
     near: Space,
     far: Space,
@@ -48,7 +49,7 @@ impl Cable {
         Some(Self { near, far })
     }
 
-    /// The far one gets the addresses.
+    /// Adds the addresses in the `far` namespace.
     fn give(&self, addresses: &[IpAddr]) {
         for address in addresses {
             let prefix = if address.is_ipv4() { 24 } else { 64 };
@@ -66,7 +67,7 @@ fn open() -> Packets {
     Packets::open(BootClock::shared()).unwrap()
 }
 
-/// That thread's `eth1`.
+/// Returns `eth1` in the calling thread's namespace.
 fn port(mac: Mac) -> Port {
     port_on("eth1", mac)
 }
@@ -76,7 +77,7 @@ fn port_on(interface: &str, mac: Mac) -> Port {
     Port { link, interface: interface.to_owned(), mac }
 }
 
-/// On a busy machine the other kernel takes its time.
+/// Returns a policy that waits long enough for a response on a busy machine.
 fn patient() -> ProbePolicy {
     ProbePolicy { count: 100, interval: Duration::from_millis(300) }
 }
@@ -95,7 +96,7 @@ fn a_kernel_that_has_the_address_answers_at_once_and_is_named() {
     }
 }
 
-/// Masters that this machine's kernel has: bridges everywhere, the others where they are built in.
+/// Tests each kind of master that the kernel supports: always bridges, and bonds and teams if they are built in.
 #[test]
 fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there() {
     let mut tried = Vec::new();
@@ -123,7 +124,7 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
             let (seen, links) = tokio::sync::watch::channel(Arc::default());
             let mut checks = Checks::start(links, Default::default());
             checks.configure(&[service("eth1"), service("m0")].into(), &BTreeMap::new(), false);
-            // As the driver does it; a port that has only just joined gets its carrier a moment later.
+            // Updates the interfaces as the driver does. A port that has just joined gets its carrier slightly later.
             let mut look = async |expected: fn(&Fitness) -> bool| {
                 let waiting = async {
                     loop {
@@ -146,7 +147,7 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
             };
             look(|eth1| matches!(eth1, Fitness::Unfit(why) if why.contains("eth1 is a port of m0, "))).await;
 
-            // That is why: somebody has it, and the port alone does not hear that.
+            // The reason for that rule: a probe on the port misses the response of a machine that has the address.
             let policy = ProbePolicy { count: 5, interval: Duration::from_millis(200) };
             let asked = [addresses()[0]];
             let deaf = open().probe(&port(NEAR), &asked, policy).await.unwrap();
@@ -168,7 +169,7 @@ fn a_port_hears_no_answer_its_master_does_and_an_ipv6_address_is_refused_there()
 #[test]
 fn nobody_answers_and_that_takes_what_the_policy_says() {
     let Some(cable) = Cable::create() else { return };
-    // The other machine is there, with other addresses, and nobody's entry for it changes by our asking.
+    // The peer has other addresses, and a probe does not change its neighbor entry for the probed one.
     cable.far.ip(&format!("neighbour replace 10.77.0.9 lladdr {OLD} dev eth1 nud stale\n"));
     cable.near.enter(async || {
         let (packets, policy) = (open(), ProbePolicy::default());
@@ -176,7 +177,7 @@ fn nobody_answers_and_that_takes_what_the_policy_says() {
         let answer = packets.probe(&port(NEAR), &addresses(), policy).await.unwrap();
         assert_eq!(answer, None);
         assert!(begun.elapsed() >= policy.takes(), "an answer has its time: {:?}", begun.elapsed());
-        // And what was never asked is not taken for free.
+        // An address whose probe could not be sent is not reported as free.
         let gone = Port { link: 4711, interface: "eth7".to_owned(), mac: NEAR };
         let refused = packets.probe(&gone, &addresses(), policy).await;
         assert!(matches!(&refused, Err(NetError::NoInterface(name)) if name == "eth7"), "{refused:?}");
@@ -196,7 +197,7 @@ fn two_who_ask_at_the_same_time_both_hear_of_each_other() {
             (ask(&cable.near, NEAR, address, &start), far.join().unwrap())
         });
         let foreign = |mac| Some(Foreign { address, mac });
-        // Whoever heard the other one first has stopped asking, perhaps before that one listened.
+        // The side that first receives a probe stops probing, possibly before the other side listens.
         assert!(answers.0 == foreign(FAR) || answers.1 == foreign(NEAR), "{answers:?}");
         assert!(answers.0.is_none_or(|heard| heard.mac == FAR), "not itself: {answers:?}");
         assert!(answers.1.is_none_or(|heard| heard.mac == NEAR), "not itself: {answers:?}");
@@ -207,7 +208,7 @@ fn ask(space: &Space, mac: Mac, address: IpAddr, start: &Barrier) -> Option<Fore
     space.enter(async || {
         let packets = open();
         let _ = start.wait();
-        // Long enough for the later one to begin within it.
+        // Long enough for the later probe to start before this one finishes.
         let policy = ProbePolicy { count: 60, interval: Duration::from_millis(50) };
         packets.probe(&port(mac), &[address], policy).await.unwrap()
     })
@@ -227,7 +228,7 @@ fn each_form_of_announcement_moves_a_neighbours_entry() {
         _ => unreachable!("they are one of each"),
     };
     for (form, address, frames) in forms {
-        // Just confirmed, so that nothing but a gratuitous one may replace it.
+        // The entry was just confirmed, so only a gratuitous announcement can replace it.
         cable.far.ip(&format!("neighbour replace {address} lladdr {OLD} dev eth1 nud reachable\n"));
         cable.near.enter(async || {
             for frame in frames {
@@ -269,7 +270,7 @@ fn a_conflict_is_heard_and_a_question_is_none() {
                     let mut others = packets.listen(&port(NEAR), addresses().to_vec()).unwrap();
                     ready.send(()).unwrap();
                     let first = tokio::time::timeout(SOON, others.next()).await.unwrap();
-                    // The link goes away and comes back, and we still hear.
+                    // Listening continues after the link goes down and up.
                     cable.near.ip("link set eth1 down\nlink set eth1 up\n");
                     ready.send(()).unwrap();
                     let second = tokio::time::timeout(SOON, others.next()).await.unwrap();
@@ -280,8 +281,8 @@ fn a_conflict_is_heard_and_a_question_is_none() {
             cable.far.enter(async move || {
                 let packets = open();
                 listening.recv_timeout(SOON).unwrap();
-                // A probe, our own frame that comes back, another address, the same one on another cable and in another
-                // VLAN; then one that counts.
+                // Ignored frames first: a probe, our own reflected frame, another address, and the same address on another link
+                // and in another VLAN. Then a real conflict.
                 let probe = ProbePolicy { count: 2, interval: Duration::from_millis(20) };
                 assert_eq!(packets.probe(&port(FAR), &[address], probe).await.unwrap(), None);
                 packets.announce(&port(NEAR), &[address]).unwrap();
@@ -293,9 +294,9 @@ fn a_conflict_is_heard_and_a_question_is_none() {
                 }
                 packets.announce(&port(FAR), &[address]).unwrap();
                 listening.recv_timeout(SOON).unwrap();
-                // It may take the kernels a while to agree that there is a carrier.
+                // The carrier may take a while to return on both sides.
                 harness::until("the near one has heard again", SOON, async || {
-                    // Nothing can be sent before that.
+                    // Sending fails until then.
                     let _ = packets.announce(&port(FAR), &[address]);
                     done().then_some(())
                 })
@@ -312,14 +313,15 @@ fn a_conflict_is_heard_and_a_question_is_none() {
 fn what_was_said_before_we_asked_is_no_answer() {
     let Some(cable) = Cable::create() else { return };
     cable.near.enter(async || {
-        // Opened first, so the kernel hands it each frame last: what it has heard, the other one has in its queue.
+        // Opened first, so the kernel delivers each frame to it last. A frame that `witness` has received is therefore queued for
+        // `packets`.
         let witness = open();
         let packets = open();
         for address in addresses() {
             let mut heard = witness.listen(&port(NEAR), vec![address]).unwrap();
-            // Its task never runs.
+            // This listener's task never runs.
             let unread = packets.listen(&port(NEAR), vec![address]).unwrap();
-            // One frame: another might come only when we ask.
+            // Send only one frame, because a second one might arrive during the probe.
             let frame = announcements(FAR, address, false).remove(0);
             cable.far.enter(async || open().send(&port(FAR), &frame).unwrap());
             drop(unread);

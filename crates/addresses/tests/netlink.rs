@@ -1,4 +1,4 @@
-//! The kernel's backend on real kernels: in network namespaces, as root.
+//! The netlink backend on the real kernel, in network namespaces. Requires root.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of tests, too")]
 
@@ -19,7 +19,7 @@ const MAIN_6: &str = "2001:db8:77::1/64";
 const VIP: &str = "10.77.0.9/24";
 const VIP_6: &str = "2001:db8:77::9/64";
 
-/// A cable between `eth1` and `peer`.
+/// The `ip` commands that create a veth pair of `eth1` and `peer`.
 const CABLE: &str = "link add eth1 type veth peer name peer\nlink set peer up\nlink set eth1 up\n";
 
 fn net(text: &str) -> IpNet {
@@ -35,7 +35,7 @@ async fn find(kernel: &Netlink, address: IpNet) -> Option<Address> {
     kernel.addresses().await.unwrap().into_iter().find(|one| one.address == address)
 }
 
-/// The first event that is the one.
+/// Waits for the first event that `which` selects.
 async fn event<T>(watch: &mut Watch, what: &str, which: impl Fn(&NetEvent) -> Option<T>) -> T {
     let waiting = async {
         loop {
@@ -63,7 +63,7 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
     space.enter(async || {
         let kernel = Netlink::open().unwrap();
         let link = link(&kernel, "eth1").await;
-        // Many at odd distances: the kernel's own interval is what is looked for.
+        // Many addresses at irregular offsets, to expose the kernel's interval between expiry checks.
         let lives: Vec<(IpNet, Duration)> = futures_all((0..24).map(|number: u64| {
             let kernel = &kernel;
             async move {
@@ -80,7 +80,7 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
                 loop {
                     let asked = Instant::now();
                     if find(kernel, address).await.is_none() {
-                        // It went before this answer, and after the question before.
+                        // The address expired after the previous query started, and before this one returned.
                         let (least, most) = (there, before.elapsed());
                         let valid = Duration::from_secs(valid);
                         // A jiffy is at most 10 ms.
@@ -101,7 +101,7 @@ fn the_kernel_removes_what_is_not_renewed_never_early_and_within_its_second() {
 
 #[test]
 fn the_longest_lifetime_ends_within_the_same_second() {
-    // Each in a namespace of its own, where the kernel looks for nothing else.
+    // Each address has its own namespace, in which no other address triggers an expiry check.
     let spaces: Vec<_> = (0..8).map_while(|_| Space::create(CABLE)).collect();
     std::thread::scope(|scope| {
         for (number, space) in (0_u64..).zip(&spaces) {
@@ -112,7 +112,7 @@ fn the_longest_lifetime_ends_within_the_same_second() {
                     let mut watch = kernel.watch().await.unwrap();
                     tokio::time::sleep(Duration::from_millis(number * 137)).await;
                     let address = net(if number % 2 == 0 { VIP } else { VIP_6 });
-                    // More than the lease and the grace of any cluster would be.
+                    // Longer than the lease and the grace period of any cluster.
                     let valid_s = vip::valid_s(Duration::from_secs(38), Duration::from_secs(60)).unwrap();
                     let before = Instant::now();
                     kernel.put(link, address, valid_s).unwrap();
@@ -129,7 +129,7 @@ fn the_longest_lifetime_ends_within_the_same_second() {
     });
 }
 
-/// All at once, on this thread.
+/// Runs the futures concurrently on this thread.
 async fn futures_all<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     futures::future::join_all(all).await
 }
@@ -156,7 +156,7 @@ fn a_renewal_counts_from_itself() {
 
 #[test]
 fn ours_are_tagged_and_the_machines_own_addresses_and_routes_stay_as_they_are() {
-    // The IPv6 address is like one that a router announced: it has a lifetime, and so has the route that comes with it.
+    // The IPv6 address resembles one from a router advertisement: both it and its route have a lifetime.
     let lines = format!(
         "{CABLE}address add {MAIN} brd + dev eth1\naddress add {MAIN_6} dev eth1 nodad valid_lft 5000 preferred_lft 4000\n"
     );
@@ -202,7 +202,7 @@ fn ours_are_tagged_and_the_machines_own_addresses_and_routes_stay_as_they_are() 
             rest.split("sec").next().unwrap().parse::<u32>().unwrap()
         };
         assert!(own_route() > 1000, "the lifetime of the machine's own route was changed");
-        // Connections of this machine's own do not begin at an address that moves away.
+        // Outgoing connections do not use a virtual IP as their source.
         let route = space.show("-6 route get 2001:db8:77::5");
         assert!(route.contains("src 2001:db8:77::1 "), "{route}");
         let route = space.show("route get 10.77.0.5");
@@ -228,7 +228,7 @@ fn an_address_that_comes_first_takes_no_other_along() {
         let kernel = Netlink::open().unwrap();
         let link = link(&kernel, "eth1").await;
         let mut watch = kernel.watch().await.unwrap();
-        // One that expires, then one that a fresh process removes.
+        // First an address that expires, then one that a new process removes.
         for removed in [false, true] {
             kernel.put(link, net(VIP), if removed { 60 } else { 1 }).unwrap();
             space.ip(&format!("address add {MAIN} brd + dev eth1\n"));
@@ -265,7 +265,7 @@ fn what_is_somebody_elses_is_not_taken_and_what_a_predecessor_left_is() {
             let there = find(&kernel, address).await.unwrap();
             assert_eq!((there.valid_for, there.ours), (None, false));
         }
-        // Also where it has another prefix there.
+        // The same applies if the existing address has a different prefix length.
         for (there, asked) in [(MAIN, "10.77.0.1/16"), (MAIN_6, "2001:db8:77::1/48")] {
             let refused = kernel.put(link, net(asked), 2).unwrap_err();
             assert!(refused.to_string().starts_with(&format!("{there} already exists on eth1")), "{refused}");
@@ -321,7 +321,7 @@ fn strangers_cables_and_bridges_are_seen() {
         space.ip("link set peer up\n");
         event(&mut watch, "carrier back", carrier(true)).await;
 
-        // A port that leaves a bridge is not gone, though the bridge says so.
+        // A port that leaves a bridge still exists, although the bridge reports a deletion.
         space.ip(
             "link add br0 type bridge\nlink set eth1 master br0\nlink set eth1 nomaster\nlink delete eth1\n",
         );
@@ -374,7 +374,7 @@ fn more_than_fits_is_one_overrun_and_what_comes_later_is_seen() {
         let kernel = Netlink::open().unwrap();
         let link = link(&kernel, "eth1").await;
         let mut watch = kernel.watch().await.unwrap();
-        // Nobody reads: this thread is the runtime's only one.
+        // The events are not read meanwhile, because this is the runtime's only thread.
         for _ in 0..10_000 {
             kernel.put(link, net(VIP), 60).unwrap();
             kernel.remove(link, net(VIP)).unwrap();
@@ -405,7 +405,7 @@ fn more_than_fits_is_one_overrun_and_what_comes_later_is_seen() {
 #[test]
 fn two_capabilities_are_enough_and_none_is_said() {
     let Some(space) = Space::create(CABLE) else { return };
-    // Where an ordinary user may run it.
+    // A directory from which an unprivileged user can execute the binary.
     let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o755)).tempdir().unwrap();
     let program = dir.path().join("netlink");
     std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
@@ -464,7 +464,8 @@ async fn an_ordinary_user() {
     }
 }
 
-/// What hooks and checks are run by has none of the capabilities; the guard, which is started after them, has.
+/// Asserts that hooks, which are started like check scripts, inherit no capabilities, whereas a guard that is started afterwards
+/// does.
 async fn nobodys_program_inherits_them() {
     let dir = tempfile::tempdir().unwrap();
     let (hook, seen) = (dir.path().join("hook"), dir.path().join("seen"));
@@ -486,7 +487,7 @@ async fn nobodys_program_inherits_them() {
             .collect()
     };
     assert_eq!(sets(&std::fs::read_to_string(seen).unwrap()), [0, 0, 0, 0]);
-    // As the guard is started: from this thread.
+    // Started from this thread, like the guard.
     let guard = run(Command::new("grep").args(look), "").unwrap();
     let both = (1 << 12) | (1 << 13);
     assert_eq!(sets(&guard), [both; 4]);

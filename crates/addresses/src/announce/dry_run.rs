@@ -1,4 +1,4 @@
-//! An announcer that sends nothing, for dry runs and tests. Tests set the answers.
+//! An announcer that sends nothing, for dry runs and tests. Tests configure the responses to probes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ const REMEMBERED_MAX: usize = 1024;
 #[derive(Clone, Debug, Default)]
 pub struct DryRun {
     state: Arc<Mutex<State>>,
-    /// Simulated machines that answer probes: the hardware address for each IP address.
+    /// Simulated machines that respond to probes: the hardware address for each IP address.
     others: Arc<watch::Sender<BTreeMap<IpAddr, Mac>>>,
 }
 
@@ -48,27 +48,27 @@ pub struct Said {
     pub link: u32,
     /// Addresses that the message is about.
     pub addresses: Vec<IpAddr>,
-    /// Says whether it is a probe or an announcement.
+    /// Whether the message is a probe or an announcement.
     pub what: Utterance,
 }
 
 /// Kind of a message that a real announcer would have sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Utterance {
-    /// Question whether another machine has the addresses. Recorded once for each probe, at its start.
+    /// A check for whether another machine has the addresses. Recorded once for each probe, at its start.
     Probe,
     /// Announcement of the addresses. Recorded each time that the addresses would have been announced.
     Announcement,
 }
 
 impl DryRun {
-    /// Creates an announcer whose probes get no answer.
+    /// Creates an announcer whose probes get no response.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Simulates a machine that has `address` and answers probes with the hardware address `mac`, also those that are running
-    /// already. None removes the machine.
+    /// Simulates a machine that has `address` and responds to probes, including those in progress, with the hardware address
+    /// `mac`. `None` removes the machine.
     pub fn answers(&self, address: IpAddr, mac: Option<Mac>) {
         self.others.send_modify(|others| {
             match mac {
@@ -78,7 +78,7 @@ impl DryRun {
         });
     }
 
-    /// Simulates another machine that claims an address; returns how many listeners were told.
+    /// Simulates another machine that claims an address. Returns the number of listeners that were notified.
     pub fn hear(&self, foreign: Foreign) -> usize {
         let mut state = self.state.lock();
         state.listeners.retain(|listener| !listener.conflicts.is_closed());

@@ -1,5 +1,5 @@
-//! Classic BPF programs that drop all other frames in the kernel. A machine that serves storage over IPv6 receives a million
-//! unrelated packets a second, and a storm of ARP packets must not fill the queue in front of the one answer.
+//! Classic BPF programs that drop irrelevant frames in the kernel. A machine that serves storage over IPv6 receives a million
+//! unrelated packets per second, and an ARP storm must not fill the queue ahead of the response to a probe.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -53,8 +53,8 @@ pub(super) fn arp(addresses: &[IpAddr]) -> Vec<Instruction> {
     one_of(Vec::new(), [28, 38], v4.collect())
 }
 
-/// Returns a packet filter for neighbour solicitations and advertisements (IPv6) whose sender or target ends like one of
-/// `addresses`. Messages with extension headers do not pass.
+/// Returns a packet filter for IPv6 neighbor solicitations and advertisements whose sender or target has the same last 32 bits as
+/// one of `addresses`. Messages with extension headers do not pass.
 pub(super) fn nd(addresses: &[IpAddr]) -> Vec<Instruction> {
     let v6 = addresses.iter().filter_map(|address| match address {
         IpAddr::V4(_) => None,
@@ -109,7 +109,7 @@ mod tests {
 
     const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 
-    /// What the kernel does with it.
+    /// Interprets the filter as the kernel does, and returns whether it accepts the frame.
     fn passes(program: &[Instruction], frame: &[u8]) -> bool {
         let (mut at, mut loaded) = (0, 0_u32);
         loop {
@@ -175,7 +175,7 @@ mod tests {
                 assert!(!passes(&nd(&addresses(count)), &frame), "{what}");
             }
         }
-        // Somebody who has an address of ours and asks for another.
+        // A machine that has one of our addresses and resolves another address.
         let asks = Arp {
             target: Ipv4Addr::new(198, 51, 100, 1),
             ..Arp::announcement(MAC, Ipv4Addr::new(192, 0, 2, 1))
@@ -187,7 +187,7 @@ mod tests {
         #[test]
         fn a_short_frame_is_dropped_not_read_beyond(cut in 0_usize..42) {
             let frame = question(MAC, IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
-            // The last bytes are the target, so there is nothing to pass before them.
+            // The target is in the last bytes, so a truncated frame has nothing that matches.
             prop_assert!(!passes(&arp(&addresses(2)), &frame[..cut]));
         }
     }

@@ -8,10 +8,11 @@
 //!
 //! The sockets are opened once, because each packet socket costs time for every frame of its protocol, and because binding a
 //! receiving one (8 ms) and closing one (16 ms, on an idle machine) wait for the kernel's readers of the socket list. Nothing is
-//! opened, bound or closed while addresses move. The receivers are therefore not bound to an interface; each frame says where it
-//! arrived. No task of its own reads them: every subscriber that waits also distributes the frames of the others.
+//! opened, bound or closed while addresses move. The receivers are therefore not bound to an interface; each frame identifies the
+//! interface on which it arrived. No dedicated task reads them: every subscriber that waits also distributes the frames of the
+//! others.
 //!
-//! Frames of a VLAN without an interface on this machine arrive on the interface below, marked as meant for others
+//! Frames of a VLAN without an interface on this machine arrive on the interface below, marked as addressed to another host
 //! (`PACKET_OTHERHOST`). They are ignored, since an address in another VLAN is a different one.
 
 use std::collections::BTreeMap;
@@ -38,7 +39,7 @@ const ETH_P_IPV6: u16 = 0x86dd;
 const ARPHRD_ETHER: u16 = 1;
 const PACKET_OTHERHOST: u8 = 3;
 
-/// Upper bound on network frames that are read in one go, so that other tasks get their turn.
+/// Upper bound on the frames that are read without yielding, so that other tasks are not starved.
 const FRAMES_MAX: usize = 256;
 /// Size of the buffer for one received frame. Relevant frames have less than 100 bytes.
 const FRAME_BYTES_MAX: usize = 2048;
@@ -76,12 +77,12 @@ struct Subscriber {
     tell: mpsc::Sender<Foreign>,
 }
 
-/// Says which frames about an address a subscriber receives.
+/// The kinds of frames about an address that a subscriber receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interest {
     /// Frames of machines that have the address or are about to take it, for a node that wants to add the address.
     Free,
-    /// Frames of machines that have the address, for a node that has it too.
+    /// Frames of machines that have the address, for a node that also has it.
     Held,
 }
 
@@ -169,7 +170,7 @@ impl Hub {
         self.nd.set_filter(&addresses)
     }
 
-    /// Waits for frames, and passes each to the subscribers that want it. Cancel safe.
+    /// Waits for frames, and passes each to the matching subscribers. Cancel safe.
     async fn read_and_distribute(&self) -> io::Result<()> {
         let (receiver, ready) = tokio::select! {
             ready = self.arp.socket.readable() => (&self.arp, ready),
@@ -217,7 +218,7 @@ impl Receiver {
         self.socket.get_ref().attach_filter(&program)
     }
 
-    /// Reads the frames that have arrived, up to a bound, and passes each to the subscribers that want it.
+    /// Reads up to `FRAMES_MAX` queued frames, and passes each to the matching subscribers.
     fn read(&self, hub: &Hub) -> Queue {
         let mut frame = [0_u8; FRAME_BYTES_MAX];
         for _ in 0..FRAMES_MAX {
@@ -267,7 +268,7 @@ impl Subscription {
     /// Returns another machine's claim that has already arrived, without waiting.
     pub(super) fn now(&mut self) -> Option<Foreign> {
         for receiver in [&self.hub.arp, &self.hub.nd] {
-            // One bounded read covers all answers that arrived in time.
+            // One bounded read covers all responses that arrived in time.
             receiver.read(&self.hub);
         }
         self.heard.try_recv().ok()

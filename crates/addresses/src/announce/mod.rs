@@ -1,16 +1,16 @@
-//! Announces addresses to the network, and asks whether another machine has them.
+//! Announces addresses to the network, and probes whether another machine has them.
 //!
-//! Uses ARP for IPv4 (RFC 826, RFC 5227) and neighbour discovery for IPv6 (RFC 4861, RFC 4862), on packet sockets.
+//! Uses ARP for IPv4 (RFC 826, RFC 5227) and neighbor discovery for IPv6 (RFC 4861, RFC 4862), on packet sockets.
 //!
 //! | frame from another hardware address | during a probe ([`Announcer::probe`]) | while the address is held ([`Announcer::listen`]) |
 //! |---|---|---|
 //! | ARP packet of any kind, *from* the address | the address is taken | conflict |
-//! | ARP probe (sender 0.0.0.0) for the address, as a broadcast | another machine is about to take it: counts as taken | ignored: our kernel answers |
-//! | neighbour advertisement for the address | the address is taken | conflict |
-//! | neighbour solicitation *from* the address | the address is taken | conflict |
-//! | neighbour solicitation from `::` for the address | another machine is about to take it: counts as taken | ignored: our kernel answers |
+//! | ARP probe (sender 0.0.0.0) for the address, as a broadcast | another machine is about to take it: counts as taken | ignored: the local kernel responds |
+//! | neighbor advertisement for the address | the address is taken | conflict |
+//! | neighbor solicitation *from* the address | the address is taken | conflict |
+//! | neighbor solicitation from `::` for the address | another machine is about to take it: counts as taken | ignored: the local kernel responds |
 //!
-//! A monitoring tool must therefore ask with an address of its own, and not send a probe.
+//! A monitoring tool must therefore send requests from its own address instead of probes.
 
 pub mod packet;
 
@@ -38,12 +38,12 @@ use crate::net::{Foreign, Mac, NetError};
 /// Upper bound on the address conflicts that a listener has not received yet; further conflicts are dropped.
 const CONFLICTS_MAX: usize = 64;
 
-/// Says how often the network is asked whether another machine has an address.
+/// The number and spacing of the requests that check whether another machine has an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbePolicy {
-    /// Number of questions that are sent for each address.
+    /// Number of requests that are sent for each address.
     pub count: u32,
-    /// Time between two questions for an address, and time to wait for an answer to the last one.
+    /// Time between two requests for an address, and time to wait for a response to the last one.
     pub interval: Duration,
 }
 
@@ -54,7 +54,7 @@ impl Default for ProbePolicy {
 }
 
 impl ProbePolicy {
-    /// Returns how long a probe takes if no machine answers.
+    /// Returns how long a probe takes if no machine responds.
     pub fn takes(&self) -> Duration {
         self.interval * self.count
     }
@@ -71,15 +71,14 @@ pub struct Port {
     pub mac: Mac,
 }
 
-/// Talks to other machines about IP addresses: asks whether a machine has an address, announces addresses, and notices conflicts.
+/// Probes whether other machines have IP addresses, announces addresses, and detects conflicts.
 pub trait Announcer: fmt::Debug + Send + Sync + 'static {
-    /// Asks the network whether another machine has one of `addresses`, for all of them at the same time. Returns the first
-    /// answer at once.
+    /// Probes concurrently whether another machine has any of `addresses`. Returns the first response immediately.
     ///
-    /// If the result is none, at least one question was sent for every address, and no answer came within the policy's time.
+    /// `None` means that at least one request was sent for every address, and that no response arrived within the policy's time.
     ///
     /// # Errors
-    /// The question could not be sent for at least one address.
+    /// No request could be sent for at least one address.
     ///
     /// # Cancel safety
     /// Safe: no state is kept.
@@ -90,9 +89,9 @@ pub trait Announcer: fmt::Debug + Send + Sync + 'static {
         policy: ProbePolicy,
     ) -> BoxFuture<'a, Result<Option<Foreign>, NetError>>;
 
-    /// Announces once that this machine has `addresses`: by gratuitous ARP as request and as reply, or by unsolicited neighbour
-    /// advertisements with the override flag. [`Announcements`] says when to repeat that. Returns without waiting; frames that do
-    /// not fit into the queue are dropped.
+    /// Announces once that this machine has `addresses`: by gratuitous ARP as request and as reply, or by unsolicited neighbor
+    /// advertisements with the override flag. [`Announcements`] determines when to repeat that. Returns without waiting; frames
+    /// that do not fit into the queue are dropped.
     ///
     /// # Errors
     /// No frame could be sent.
@@ -104,27 +103,27 @@ pub trait Announcer: fmt::Debug + Send + Sync + 'static {
     /// hardware address, or is replaced by another interface of the same name.
     ///
     /// # Errors
-    /// The kernel refuses to receive the frames.
+    /// The kernel rejects the packet filter.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
     fn listen(&self, port: &Port, addresses: Vec<IpAddr>) -> Result<Listening, NetError>;
 }
 
-/// Receives address conflicts: claims of other machines to this machine's addresses. Dropping it ends the task that listens.
+/// Receives address conflicts: claims of other machines to this machine's addresses. Dropping it aborts the listening task.
 #[derive(Debug)]
 pub struct Listening {
-    /// Conflicts, at most two a second for the same machine and address.
+    /// Conflicts, at most two per second for the same machine and address.
     pub conflicts: mpsc::Receiver<Foreign>,
     /// Task that listens for conflicts.
     pub tasks: tokio::task::JoinSet<()>,
 }
 
 impl Listening {
-    /// Waits for the next conflict; none once the task has ended with its runtime.
+    /// Waits for the next conflict. Returns `None` once the task's runtime has shut down.
     ///
     /// Do not use the field `conflicts` alone in a closure or an `async` block. Only that field would be moved there, and
-    /// dropping the rest would end the task that listens.
+    /// dropping the rest would abort the listening task.
     ///
     /// # Cancel safety
     /// Safe: no conflict is lost.

@@ -20,10 +20,10 @@ use crate::net::{Foreign, Mac, NetError};
 
 /// Minimum time between two reports of the same conflict.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-/// Upper bound on conflicts for which the time of the last report is remembered.
+/// Upper bound on the conflicts for which the time of the last report is retained.
 const REPORTS_MAX: usize = 256;
 
-/// Announcer that talks to other machines by Ethernet frames. Clones share the sockets.
+/// Announcer that sends and receives Ethernet frames. Clones share the sockets.
 #[derive(Clone, Debug)]
 pub struct Packets {
     hub: Arc<Hub>,
@@ -37,7 +37,7 @@ impl Packets {
     /// [`NetError::NotPermitted`] without CAP_NET_RAW.
     ///
     /// # Panics
-    /// Outside of a tokio runtime with IO. The sockets belong to that runtime.
+    /// Outside of a tokio runtime with I/O. The sockets belong to that runtime.
     pub fn open(clock: SharedClock) -> Result<Self, NetError> {
         let hub = Hub::open().map_err(|error| refused("opening packet sockets".to_owned(), &error))?;
         Ok(Self { hub, clock })
@@ -71,7 +71,7 @@ impl Packets {
                     Err(error) => trouble = Some(error),
                 }
             }
-            // The interval starts after sending: on a busy machine the probe takes longer, but the answers get the full time.
+            // The interval starts after sending: on a busy machine the probe takes longer, but responses get the full interval.
             match tokio::time::timeout(policy.interval, answers.next()).await {
                 Ok(answer) => {
                     return answer.map(Some).map_err(|error| refused("asking".to_owned(), &error));
@@ -138,7 +138,7 @@ impl Announcer for Packets {
     }
 }
 
-/// Reports conflicts until the receiver is dropped or the task's runtime ends.
+/// Reports conflicts until the receiver is dropped or the task's runtime shuts down.
 async fn report(mut others: Subscription, tell: mpsc::Sender<Foreign>, clock: SharedClock) {
     let mut reports = Reports::default();
     loop {
@@ -183,15 +183,15 @@ impl Reports {
 }
 
 /// Membership in the IPv6 multicast groups of some addresses, while this node checks whether another machine has them. Without
-/// it, the network card, and switches that filter by MLD, would drop other machines' questions for these addresses. RFC 4862,
-/// 5.4.2 requires it. Once the kernel has an address, it joins the group itself.
+/// it, the network card, and switches that filter by MLD, would drop other machines' probes for these addresses. RFC 4862, 5.4.2
+/// requires it. Once the kernel has an address, it joins the group itself.
 #[derive(Debug)]
 struct Groups {
     _member: Option<Socket>,
 }
 
 impl Groups {
-    /// Joins the multicast groups if possible. Where IPv6 is disabled, other machines' answers still arrive, because they go to
+    /// Joins the multicast groups if possible. Where IPv6 is disabled, other machines' responses still arrive, because they go to
     /// all nodes.
     fn join(port: &Port, addresses: &[IpAddr]) -> Self {
         let groups: Vec<Ipv6Addr> = addresses
@@ -262,7 +262,7 @@ mod tests {
             assert!(reports.admit(foreign(n), Instant::from_nanos(u64::from(n))));
             assert!(reports.0.len() <= REPORTS_MAX);
         }
-        // The latest are.
+        // The most recent conflicts are retained.
         assert!(!reports.admit(foreign(999), Instant::from_nanos(1000)));
     }
 }

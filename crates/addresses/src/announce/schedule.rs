@@ -5,11 +5,12 @@ use std::time::Duration;
 use clock::Instant;
 use rand::{Rng, RngExt as _};
 
-/// Says when a service's addresses are announced to the machines on the network.
+/// The times at which a service's addresses are announced to the machines on the network.
 ///
-/// Neighbours occasionally lose a frame, and a switch may drop the first frames after its link came up. A neighbour that missed
-/// all announcements sends its packets to the old machine until its own entry expires. The schedule therefore begins with a
-/// burst, repeats the announcement for longer than a switch takes to start, and then goes on slowly for machines that were away.
+/// Neighbors occasionally lose a frame, and a switch may drop the first frames after its link came up. A neighbor that missed all
+/// announcements sends its packets to the old machine until its own entry expires. The schedule therefore begins with a burst,
+/// repeats the announcement for longer than a switch takes to start, and then continues at a low rate for machines that were
+/// offline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnnouncePolicy {
     /// Number of announcements in the burst at the beginning.
@@ -36,12 +37,12 @@ impl Default for AnnouncePolicy {
     }
 }
 
-/// Schedule for announcing one service's addresses. It sends nothing itself: the caller does, whenever [`due`](Self::due) says
-/// so.
+/// Schedule for announcing one service's addresses. It sends nothing itself: the caller does, whenever [`due`](Self::due) returns
+/// true.
 ///
 /// ```text
 ///            start            due (burst, repeats, refresh …)
-/// silent ──────────▶ going ──┐
+/// silent ──────────▶ active ─┐
 ///   ▲                 │  ▲───┘     start: from the beginning (taken, carrier up, conflict, reconnected)
 ///   └──────stop───────┘
 /// ```
@@ -74,7 +75,7 @@ impl Announcements {
         self.next = None;
     }
 
-    /// Returns when to call [`due`](Self::due) again; none if no announcement is planned.
+    /// Returns when to call [`due`](Self::due) again, or `None` if no announcement is planned.
     pub fn deadline(&self) -> Option<Instant> {
         self.next
     }
@@ -96,7 +97,8 @@ impl Announcements {
         true
     }
 
-    /// Returns the planned time of an announcement, counted from the start of the schedule; none after the last of `repeats`.
+    /// Returns the planned time of an announcement, counted from the start of the schedule, or `None` after the last of
+    /// `repeats`.
     fn offset(&self, round: usize) -> Option<Duration> {
         let burst = self.policy.burst as usize;
         match round.checked_sub(burst) {
@@ -135,7 +137,7 @@ mod tests {
         AnnouncePolicy { jitter: Duration::ZERO, ..AnnouncePolicy::default() }
     }
 
-    /// The rounds until `until`, asked for exactly at each deadline, `late` after it.
+    /// Returns the times of the announcements up to `until`, polling `late` milliseconds after each deadline.
     fn rounds(schedule: &mut Announcements, until: u64, late: u64) -> Vec<u64> {
         let mut rng = StdRng::seed_from_u64(1);
         let mut rounds = Vec::new();
@@ -166,9 +168,9 @@ mod tests {
             ),
             ("no refresh", refresh_off, 0, vec![1000, 1010, 1020, 1030, 1040, 1500, 2000, 3000]),
             ("only a burst", burst_only.clone(), 0, vec![1000, 1010, 1020, 1030, 1040]),
-            // The first round is at the start, whatever the policy: an address that came is announced.
+            // The first announcement is at the start regardless of the policy, so that a new address is always announced.
             ("only refreshes", refresh_only, 0, vec![1000, 61_000, 121_000]),
-            // Each 25 ms late: never closer than the spacing, none left out.
+            // Each poll is 25 ms late. The spacing is preserved, and no announcement is skipped.
             ("late", burst_only, 25, vec![1025, 1060, 1095, 1130, 1165]),
         ];
         for (what, policy, late, expected) in table {
@@ -185,7 +187,7 @@ mod tests {
         let mut schedule = Announcements::new(steady());
         schedule.start(at(1000));
         assert!(schedule.due(at(1000), &mut rng));
-        // A conflict 4 ms later: the whole burst again, but not two rounds within 10 ms.
+        // A conflict 4 ms later repeats the whole burst, but announcements remain 10 ms apart.
         schedule.start(at(1004));
         assert_eq!(schedule.deadline(), Some(at(1010)));
         let again = rounds(&mut schedule, 1900, 0);

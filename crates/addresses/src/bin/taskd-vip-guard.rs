@@ -1,4 +1,4 @@
-//! The guard as a program of its own, for tests and for programs that embed virtual IPs but cannot be their own guard.
+//! The guard as a separate binary, for tests and for applications that embed virtual IPs but cannot run as their own guard.
 
 use std::process::ExitCode;
 

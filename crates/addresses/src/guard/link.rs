@@ -1,4 +1,5 @@
-//! The daemon's side of the guard: one task that starts the process, sends it the latest state, reads its answers and reaps it.
+//! The daemon's side of the guard: one task that starts the process, sends it the latest state, reads its acknowledgments and
+//! reaps it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,11 +22,11 @@ use super::{GuardProgram, Shared, Status};
 
 /// Delays before the guard process is restarted.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
-/// If the guard process ran at least this long, the next restart has the shortest pause again.
+/// The uptime of the guard process after which the restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// Upper bound on the time that the guard process gets to end by itself.
+/// Upper bound on the time to wait for the guard process to exit.
 const END_WITHIN: Duration = Duration::from_secs(1);
-/// Starts the guard process, and starts it again whenever it ends, until `stop` is cancelled.
+/// Starts the guard process, and restarts it whenever it exits, until `stop` is cancelled.
 pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Shared>, stop: CancellationToken) {
     let mut backoff = RESTART;
     loop {
@@ -34,7 +35,7 @@ pub(super) async fn keep(program: GuardProgram, dry_run: bool, shared: Arc<Share
             Ok(link) => link.run(&stop).await,
             Err(error) => Some(format!("cannot start {}: {error}", program.program.display())),
         };
-        // A new guard does not know what its predecessor knew.
+        // A new guard has none of its predecessor's state.
         shared.acked.send_replace(0);
         let Some(why) = ended else { return };
         tracing::warn!("the address guard is down; restarting it: {why}");
@@ -55,7 +56,7 @@ struct Link<'a> {
     child: Child,
     answers: Lines<BufReader<OwnedReadHalf>>,
     orders: OwnedWriteHalf,
-    /// Bytes of the current message to the guard that are not sent yet. They go out before any other message.
+    /// Unsent bytes of the current message to the guard. They are sent before any other message.
     unsent: Vec<u8>,
     /// Number of the latest list of addresses that was sent to the guard, at least in part.
     sent: u64,
@@ -73,7 +74,7 @@ impl<'a> Link<'a> {
             .current_dir("/")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .stdout(Stdio::null());
-        // The daemon's own configuration may contain secrets, and the guard does not speak for it to its service manager.
+        // The daemon's configuration may contain secrets, and the guard must not notify the daemon's service manager.
         for (name, _) in std::env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
             command.env_remove(name);
         }
@@ -88,8 +89,8 @@ impl<'a> Link<'a> {
         })
     }
 
-    /// Talks to the guard process until it is stopped (returns none) or lost (returns why). Waits for the end of the process in
-    /// both cases.
+    /// Communicates with the guard process until it is stopped (returns `None`) or lost (returns the reason). Waits for the
+    /// process to exit in both cases.
     async fn run(mut self, stop: &CancellationToken) -> Option<String> {
         loop {
             self.compose();
@@ -139,14 +140,14 @@ impl<'a> Link<'a> {
             self.orders.write_all(&self.unsent).await?;
             let rest = {
                 let table = self.shared.table.lock();
-                // Sends the final state as well: the guard may still know addresses that were removed since.
+                // Sends the final state as well, because the guard may still watch addresses that have been removed since.
                 let hold = line(&Order::Hold { seq: table.seq, holds: table.held() });
                 let clean = table.holds.is_empty().then(|| line(&Order::Clean));
                 [hold, clean.unwrap_or_default()].concat()
             };
             self.orders.write_all(&rest).await
         };
-        // A guard that does not react ends when the socket closes, or is killed.
+        // An unresponsive guard exits when the socket closes, or is killed.
         let _ = time::timeout(END_WITHIN / 4, farewell).await;
         drop((self.orders, self.answers));
         if time::timeout(END_WITHIN / 2, self.child.wait()).await.is_err() {

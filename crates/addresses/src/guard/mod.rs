@@ -1,29 +1,29 @@
-//! The guard: a process that removes the addresses when the daemon cannot, because it is dead or has hung until its lease ran
-//! out.
+//! The guard: a process that removes the addresses when the daemon cannot, because it has died, or has hung until its lease
+//! expired.
 //!
 //! ```text
 //!   daemon                                              guard (same binary, own session, one thread)
-//!     │ start, with one end of a socket pair as stdin ─────▶ opens the kernel's socket
+//!     │ start, with one end of a socket pair as stdin ─────▶ opens a netlink socket
 //!     │ ◀──────────────────────────────────────────── ack 0
-//!     │ hold: all services' addresses and deadlines ───────▶ remembers them
+//!     │ hold: all services' addresses and deadlines ───────▶ records them
 //!     │ ◀──────────────────────────────────────────── ack n
 //!     │ adds the addresses
 //!     │ hold: later deadlines (at each proved lease) ──────▶ sets its timer, CLOCK_BOOTTIME
-//!     │ removes the addresses; hold: without them ─────────▶ forgets them
-//!     │ clean ─────────────────────────────────────────────▶ ends, changes nothing
-//!     ✝ kill -9: the socket closes ────────────────────────▶ removes everything, ends
-//!     ✝ SIGSTOP: the deadlines pass ───────────────────────▶ removes what has lapsed, keeps listening
+//!     │ removes the addresses; hold: without them ─────────▶ stops watching them
+//!     │ clean ─────────────────────────────────────────────▶ exits, changes nothing
+//!     ✝ kill -9: the socket closes ────────────────────────▶ removes everything, exits
+//!     ✝ SIGSTOP: the deadlines pass ───────────────────────▶ removes what has expired, keeps listening
 //! ```
 //!
 //! The guard is the second of three safety nets, after the daemon's own timer and before the addresses' lifetime in the kernel.
 //! An address may therefore be added while no guard runs. The daemon logs that, and starts another guard.
 //!
-//! **Invariant** the guard only removes addresses that the daemon named before adding them, by interface and address.
+//! **Invariant:** the guard only removes addresses that the daemon named before adding them, by interface and address.
 //!
-//! **Invariant** the daemon never waits for a guard that hangs or is gone: it sends the latest state, not a queue of orders.
+//! **Invariant:** the daemon never waits for a guard that hangs or is gone: it sends the latest state, not a queue of commands.
 //!
 //! Residual risk: a guard that was stopped by SIGSTOP, and continues after its daemon has died and a new daemon has added the
-//! same address, removes that address. The new daemon notices and restores it.
+//! same address, removes that address. The new daemon detects that and restores it.
 
 mod link;
 mod process;
@@ -68,7 +68,7 @@ pub fn main() -> ExitCode {
     match process::run(std::env::args_os().any(|arg| arg == "--dry-run")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The daemon logs that the guard has ended; only this process knows why.
+            // The daemon logs that the guard has exited, but only this process has the reason.
             eprintln!("vip-guard: {error}");
             ExitCode::FAILURE
         }
@@ -88,15 +88,15 @@ pub enum Status {
     Starting,
     /// The guard process is running.
     Up {
-        /// Process id of the guard.
+        /// Process ID of the guard.
         pid: u32,
     },
-    /// The guard has ended or could not be started, and will be started again. Contains the reason, as a clause.
+    /// The guard has exited or could not be started, and will be restarted. Contains the reason, as a clause.
     Down(String),
 }
 
 /// Owner of the guard, the process that removes virtual IPs if the daemon dies or hangs: starts it, restarts it when it dies, and
-/// ends it. Dropping the owner closes the socket to the guard, which then removes the addresses that it watches, and ends.
+/// stops it. Dropping the owner closes the socket to the guard, which then removes the addresses that it watches, and exits.
 #[derive(Debug)]
 pub struct Guard {
     handle: Handle,
@@ -120,15 +120,15 @@ impl Guard {
         Self { handle: Handle(shared), stop, tasks }
     }
 
-    /// Returns a handle that tells the guard which addresses to watch.
+    /// Returns a handle that sets the addresses that the guard watches.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Ends the guard and waits for its process. The guard first removes the addresses that it still watches.
+    /// Stops the guard and waits for its process. The guard first removes the addresses that it still watches.
     ///
     /// # Cancel safety
-    /// The connection to the guard is closed. The guard then removes the addresses that it still watches, and ends.
+    /// The connection to the guard is closed. The guard then removes the addresses that it still watches, and exits.
     pub async fn finish(mut self, within: Duration) {
         self.stop.cancel();
         let joined = async { while self.tasks.join_next().await.is_some() {} };
@@ -138,7 +138,7 @@ impl Guard {
     }
 }
 
-/// Tells the guard process which addresses to watch. Clones are cheap.
+/// Sets the addresses that the guard process watches. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Handle(Arc<Shared>);
 
@@ -151,10 +151,10 @@ pub struct Handle(Arc<Shared>);
 pub struct Unguarded(String);
 
 impl Handle {
-    /// Has the guard process watch a service's addresses, each with its interface's index. The guard removes them at the time
+    /// Makes the guard process watch a service's addresses, each with its interface's index. The guard removes them at the time
     /// `until`, or when the daemon dies. The list replaces the service's earlier one as soon as this is called, even before the
-    /// future is polled. The future ends when the guard has confirmed the list, or at once without a guard. Add the addresses
-    /// after that.
+    /// future is polled. The future resolves when the guard has confirmed the list, or immediately if there is no guard. Add the
+    /// addresses after that.
     ///
     /// # Errors
     /// The guard did not confirm within [`ACK_WITHIN`]. It will still get the list as soon as possible. The addresses may be
@@ -175,8 +175,8 @@ impl Handle {
         async move { shared.acknowledged(seq).await }
     }
 
-    /// Extends the time until which the guard leaves a service's addresses alone, after the service's lease was confirmed.
-    /// Returns without waiting.
+    /// Postpones the time at which the guard removes a service's addresses, after the service's lease was confirmed. Returns
+    /// without waiting.
     pub fn extend(&self, service: &ServiceName, until: Instant) {
         self.0.change(|holds| {
             if let Some(hold) = holds.get_mut(service) {
@@ -185,7 +185,7 @@ impl Handle {
         });
     }
 
-    /// Tells the guard that a service's addresses are gone, so that it stops watching them. Returns without waiting.
+    /// Makes the guard stop watching a service's addresses, after they were removed. Returns without waiting.
     pub fn forget(&self, service: &ServiceName) {
         self.0.change(|holds| {
             holds.remove(service);

@@ -20,18 +20,18 @@ use crate::net::{Backend, NetError};
 
 /// Pause between two attempts of the guard to remove an address.
 const AGAIN: Duration = Duration::from_millis(10);
-/// Upper bound on the guard's attempts to remove an address. After so many, the kernel's own timer has removed it.
+/// Upper bound on the guard's attempts to remove an address. By then, its lifetime in the kernel has expired.
 const TRIES: u32 = 500;
 
 /// Flag `O_CLOEXEC` in `/proc/self/fdinfo`. A file descriptor with this flag is closed when another program is started.
 const CLOEXEC: u32 = 0o2_000_000;
 
-/// Runs the guard process until the daemon is gone, or has said that no address is left.
+/// Runs the guard process until the daemon exits, or reports that no address is left.
 pub(super) fn run(dry_run: bool) -> io::Result<()> {
     prctl::set_name(c"taskd-vip-guard")?;
     // Leaves the daemon's session: a Ctrl-C at its terminal is only for the daemon, which removes the addresses itself.
     let _ = setsid();
-    // Blocks all signals that can be blocked: a polite stop often signals every process of the service, and the guard has to
+    // Blocks all signals that can be blocked: a graceful stop often signals every process of the service, and the guard has to
     // outlive the daemon.
     SigSet::all().thread_block()?;
     close_inherited();
@@ -60,7 +60,7 @@ fn close_inherited() {
 }
 
 struct Process {
-    /// Removes addresses from the kernel; none in a dry run.
+    /// Removes addresses from the kernel. `None` in a dry run.
     backend: Option<Box<dyn Backend>>,
     socket: UnixStream,
     alarm: Alarm,
@@ -104,14 +104,14 @@ impl Process {
         if self.execute_orders() {
             Received::Clean
         } else if self.unread.len() > LINE_BYTES_MAX {
-            // An endless line cannot come from a working daemon.
+            // A working daemon never sends a line this long.
             Received::Gone
         } else {
             Received::More
         }
     }
 
-    /// Executes the daemon's messages that have arrived completely; returns whether the daemon has said that no address is left.
+    /// Executes the daemon's complete messages. Returns whether the daemon has reported that no address is left.
     fn execute_orders(&mut self) -> bool {
         let Some(end) = self.unread.iter().rposition(|byte| *byte == b'\n') else { return false };
         let lines: Vec<u8> = self.unread.drain(..=end).collect();
@@ -137,8 +137,7 @@ impl Process {
         false
     }
 
-    /// Confirms to the daemon that a list of addresses has arrived. Does not wait if the daemon reads nothing, because the next
-    /// confirmation includes this one.
+    /// Acknowledges a list of addresses. Does not block if the daemon is not reading, because acknowledgments are cumulative.
     fn answer(&mut self, seq: u64) {
         let _ = self.socket.write(&line(&Answer::Ack(seq)));
     }
@@ -149,7 +148,7 @@ impl Process {
         }
     }
 
-    /// Removes all addresses whose time is over, repeatedly until they are gone or given up.
+    /// Removes all expired addresses, retrying until each is gone or has used up its attempts.
     fn remove_all(&mut self) {
         self.remove();
         while let Some(at) = self.table.retry_at() {
@@ -203,7 +202,7 @@ enum Received {
     Gone,
 }
 
-/// Prints a message, unless that would block: whatever reads stderr may be gone, and the guard must not wait for it.
+/// Prints a message, unless that would block: the reader of stderr may be gone, and the guard must not wait for it.
 fn report(text: &str) {
     let stderr = io::stderr();
     let mut fds = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];
@@ -296,13 +295,13 @@ mod tests {
         assert_eq!((table.next(), due(&mut table, 9)), (Some(Instant::from_nanos(10)), vec![]));
         assert_eq!(due(&mut table, 10), ["10.0.0.1/24", "fd00::1/64"]);
         assert_eq!((table.next(), due(&mut table, 11)), (Some(Instant::from_nanos(20)), vec![]));
-        // What could not be removed is tried again later…
+        // A failed removal is retried later…
         table.lapse(Instant::from_nanos(20));
         let mut failed = table.take_due(Instant::from_nanos(20));
         failed[0].at = Instant::from_nanos(30);
         table.lapsed = failed;
         assert_eq!((table.next(), due(&mut table, 29)), (Some(Instant::from_nanos(30)), vec![]));
-        // …but not if it is held again.
+        // …unless the address is held again.
         table.replace(vec![held("b", 90, &["10.0.0.2/24"])]);
         assert_eq!((due(&mut table, 30), table.next()), (vec![], Some(Instant::from_nanos(90))));
     }

@@ -23,7 +23,7 @@ pub(super) enum Order {
         /// All addresses that may be on the machine, by service.
         holds: Vec<Held>,
     },
-    /// No address is left: the guard ends without removing anything.
+    /// No address is left: the guard exits without removing anything.
     Clean,
 }
 

@@ -1,4 +1,4 @@
-//! Backend that changes nothing: logs each step, and remembers the addresses that it would have added, with their events and
+//! Backend that changes nothing: logs each step, and records the addresses that it would have added, with their events and
 //! lifetimes.
 
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ impl Backend for DryRun {
                         }
                     }
                 };
-                // The subscription ends when either source does.
+                // The subscription closes when either source does.
                 tokio::select! {
                     () = forward => {}
                     () = table.feed(changes, to.clone()) => {}
@@ -156,7 +156,7 @@ mod tests {
         assert!(dry.remove(link, vip).unwrap());
         assert!(!dry.remove(link, vip).unwrap());
         real.set_carrier(link, false);
-        // The machine's own events and the imagined ones are in no order.
+        // Real and simulated events are not ordered relative to each other.
         let (mut set, mut gone, mut unplugged) = (0, 0, 0);
         for _ in 0..3 {
             match watch.events.recv().await.unwrap() {

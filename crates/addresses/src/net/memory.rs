@@ -1,8 +1,8 @@
 //! Simulated machine in memory, for tests: interfaces, addresses that expire as in the kernel (see `table`), changes by other
 //! programs, and failures. Not used in production.
 //!
-//! The caller provides the clock. With `clock::TokioClock`, addresses expire and cause events by themselves while there is a
-//! watcher. With a manual clock, call [`Memory::tick`] after moving it.
+//! The caller provides the clock. With `clock::TokioClock`, addresses expire and cause events automatically while there is a
+//! watcher. With a manual clock, call [`Memory::tick`] after advancing it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -154,7 +154,7 @@ impl Memory {
         true
     }
 
-    /// Makes all later calls of this operation fail with this error; none makes them work again.
+    /// Makes all later calls of this operation fail with this error. `None` makes them succeed again.
     pub fn refuse(&self, operation: Operation, with: Option<NetError>) {
         let mut machine = self.0.machine.lock();
         match with {
@@ -163,18 +163,18 @@ impl Memory {
         };
     }
 
-    /// Sets a function that runs in each later `put`, before the address is added. It can move the clock, for example, to
+    /// Sets a function that runs in each later `put`, before the address is added. It can advance the clock, for example, to
     /// simulate a slow kernel.
     pub fn before_put(&self, hook: impl Fn() + Send + Sync + 'static) {
         self.0.machine.lock().before_put = Some(Arc::new(hook));
     }
 
-    /// Simulates lost events: tells all watchers to list everything again.
+    /// Simulates lost events, so that all watchers have to list everything again.
     pub fn overrun(&self) {
         self.0.table.tell([NetEvent::Overrun]);
     }
 
-    /// Removes addresses whose lifetime is over. Needed after the clock was moved by hand.
+    /// Removes expired addresses. Needed after the clock was advanced manually.
     pub fn tick(&self) {
         self.0.table.tick();
     }
@@ -216,7 +216,7 @@ impl Machine {
 }
 
 impl Backend for Memory {
-    /// Says that this is the real backend, so that its callers behave as in production.
+    /// Returns the kind of the real backend, so that callers behave as in production.
     fn kind(&self) -> BackendKind {
         BackendKind::Netlink
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             ┌── netlink   the kernel (one exchange per write; dumps; a subscription)
-//!  Backend ───┼── dry_run   changes nothing, logs and remembers what it would change
+//!  Backend ───┼── dry_run   changes nothing, logs and records what it would change
 //!             └── memory    a simulated machine, for tests
 //! ```
 //!
@@ -20,8 +20,8 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use tokio::sync::mpsc;
 
-/// Tag (`IFA_PROTO`) of the addresses that the daemon adds, by which it recognises them. The kernel stores it, and `ip -d
-/// address` shows it as `proto 0x54`. No other program is known to use this value.
+/// Tag (`IFA_PROTO`) of the addresses that the daemon adds, by which it recognizes them. The kernel stores it, and
+/// `ip -d address` shows it as `proto 0x54`. No other program is known to use this value.
 pub const ADDRESS_PROTO: u8 = 0x54;
 
 /// Address on one of the machine's interfaces.
@@ -35,7 +35,7 @@ pub struct Address {
     pub address: IpNet,
     /// True if the address carries the daemon's tag, [`ADDRESS_PROTO`].
     pub ours: bool,
-    /// Seconds until the kernel removes the address; none for an unlimited lifetime.
+    /// Seconds until the kernel removes the address, or `None` for an unlimited lifetime.
     pub valid_for: Option<u32>,
 }
 
@@ -67,14 +67,14 @@ pub struct Interface {
     pub link: u32,
     /// Name of the interface, such as `eth1`.
     pub name: String,
-    /// Hardware address of the interface; none if it does not have six bytes.
+    /// Hardware address of the interface, or `None` if it does not have six bytes.
     pub mac: Option<[u8; 6]>,
-    /// True if the interface is set up, with or without a carrier.
+    /// True if the interface is administratively up, with or without a carrier.
     pub up: bool,
     /// True if the interface has a carrier (`IFLA_CARRIER`/`IFF_LOWER_UP`).
     pub carrier: bool,
     /// Index of the bridge, bond, team or switch that the interface is a port of. Packets that arrive at the port go there, so
-    /// that listening on the port receives no answers. Not set for a VRF, which leaves the packets to its interfaces.
+    /// that listening on the port receives no responses. Not set for a VRF, which leaves the packets to its interfaces.
     pub port_of: Option<u32>,
 }
 
@@ -98,7 +98,7 @@ pub enum NetEvent {
     Overrun,
 }
 
-/// Says whether a backend really changes the machine's addresses.
+/// Whether a backend really changes the machine's addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackendKind {
     /// The backend changes the kernel's addresses, through netlink.
@@ -128,10 +128,10 @@ pub enum NetError {
         /// Name of the interface that has the address.
         interface: String,
     },
-    /// The kernel refused for another reason, or did not answer.
+    /// The kernel rejected the request for another reason, or did not respond.
     #[error("{doing}: {why}")]
     Failed {
-        /// Says what the kernel was asked to do.
+        /// The operation that failed.
         doing: String,
         /// The kernel's reason for the failure.
         why: String,
@@ -157,13 +157,13 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// Lists all IPv4 and IPv6 addresses of the machine.
     ///
     /// # Errors
-    /// The kernel did not answer within a second.
+    /// The kernel did not respond within a second.
     fn addresses(&self) -> BoxFuture<'_, Result<Vec<Address>, NetError>>;
 
     /// Lists all interfaces of the machine.
     ///
     /// # Errors
-    /// The kernel did not answer within a second.
+    /// The kernel did not respond within a second.
     fn interfaces(&self) -> BoxFuture<'_, Result<Vec<Interface>, NetError>>;
 
     /// Adds an address with the daemon's tag, or renews the lifetime of an address that this backend added. `valid_s` is the
@@ -171,8 +171,8 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// lifetime, see [`netlink`].
     ///
     /// # Errors
-    /// [`NetError::Foreign`] if the address exists and belongs to another program. Otherwise the kernel refused and changed
-    /// nothing, or did not answer in time, so that the address may have been added.
+    /// [`NetError::Foreign`] if the address exists and belongs to another program. Otherwise the kernel rejected the request and
+    /// changed nothing, or did not respond in time, so that the address may have been added.
     fn put(&self, link: u32, address: IpNet, valid_s: u32) -> Result<(), NetError>;
 
     /// Like [`put`](Self::put), with a label for an IPv4 address instead of the default one. Only the kernel's backend has labels.
@@ -196,21 +196,21 @@ pub trait Backend: fmt::Debug + Send + Sync + 'static {
     /// Removes an address and its routes. Returns false if it did not exist, or its interface is gone.
     ///
     /// # Errors
-    /// The kernel refused; the address may still exist.
+    /// The kernel rejected the request; the address may still exist.
     fn remove(&self, link: u32, address: IpNet) -> Result<bool, NetError>;
 
     /// Subscribes to changes of addresses and interfaces. To miss no change, list the addresses and interfaces once *after* this
     /// call.
     ///
     /// The queue is bounded. Events that do not fit are replaced by one [`NetEvent::Overrun`], and all events after it are newer.
-    /// If the subscription ends, subscribe again and list everything again.
+    /// If the subscription closes, subscribe again and list everything again.
     ///
     /// # Errors
-    /// The kernel refused the subscription.
+    /// The kernel rejected the subscription.
     fn watch(&self) -> BoxFuture<'_, Result<Watch, NetError>>;
 }
 
-/// Subscription to changes of addresses and interfaces. Dropping it ends the task that reads them.
+/// Subscription to changes of addresses and interfaces. Dropping it aborts the task that reads them.
 #[derive(Debug)]
 pub struct Watch {
     /// Changes in the order in which the kernel made them.
@@ -220,10 +220,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits for the next event; none once the subscription has ended.
+    /// Waits for the next event. Returns `None` once the subscription has closed.
     ///
     /// Do not use the field `events` alone in a closure or an `async` block. Only that field would be moved there, and dropping
-    /// the rest would end the task that reads the events.
+    /// the rest would abort the task that reads the events.
     ///
     /// # Cancel safety
     /// Safe: no event is lost.

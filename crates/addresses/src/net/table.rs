@@ -15,7 +15,7 @@ use super::{Address, NetEvent};
 /// right after a check stays until the next check.
 const BETWEEN_CHECKS: Duration = Duration::from_secs(1);
 
-/// Upper bound on the events that a watcher has not received yet. Beyond it, the watcher is told to list everything again.
+/// Upper bound on the events that a watcher has not received yet. Beyond it, the watcher has to list everything again.
 pub(super) const EVENTS_MAX: usize = 1024;
 
 /// Simulated addresses that expire like those in the kernel.
@@ -30,7 +30,7 @@ struct Entry {
     interface: String,
     ours: bool,
     set: Instant,
-    /// Lifetime of the address in seconds; none if it is unlimited.
+    /// Lifetime of the address in seconds, or `None` if it is unlimited.
     valid_s: Option<u32>,
 }
 
@@ -72,7 +72,7 @@ impl Table {
         events
     }
 
-    /// Removes a simulated address and returns it; none if it does not exist.
+    /// Removes a simulated address and returns it, or `None` if it does not exist.
     pub(super) fn remove(&mut self, now: Instant, link: u32, address: IpNet) -> Option<Address> {
         let entry = self.entries.remove(&(link, address))?;
         Some(entry.address((link, address), now))
@@ -227,7 +227,7 @@ mod tests {
 
     type Row<'a> = (&'a [(u64, &'a str, u32)], &'a [(u64, &'a str)]);
 
-    /// When each address goes, in milliseconds: the table is looked at every millisecond.
+    /// Returns the time at which each address expires, in milliseconds. The table is polled every millisecond.
     fn leaves(puts: &[(u64, &str, u32)]) -> Vec<(u64, IpNet)> {
         let mut table = Table::default();
         let mut gone = Vec::new();
@@ -249,9 +249,9 @@ mod tests {
         let (a, b) = ("192.0.2.1/24", "2001:db8::1/64");
         let rows: [Row<'_>; 4] = [
             (&[(0, a, 1)], &[(1_000, a)]),
-            // Measured on Linux: the second of two that come 80 ms apart stays 2.98 s.
+            // Measured on Linux: of two addresses added 80 ms apart, the second remains for 2.98 s.
             (&[(0, a, 2), (80, b, 2)], &[(2_000, a), (3_000, b)]),
-            // A renewal counts from itself, and one that comes too late puts it back.
+            // A renewal restarts the lifetime, and one after the expiry adds the address again.
             (&[(0, a, 2), (1_500, a, 2)], &[(3_500, a)]),
             (&[(0, a, 1), (2_000, a, 1)], &[(1_000, a), (3_000, a)]),
         ];

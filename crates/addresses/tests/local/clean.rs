@@ -1,4 +1,4 @@
-//! What an earlier life left is removed, and nothing else.
+//! Cleanup removes the addresses that an earlier incarnation left, and no others.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use addresses::net::netlink::Netlink;
 
 use crate::{ADDRESSES, FOREIGN, link, namespace, there};
 
-/// What the cleaning promises; it is asserted with room for other tests on the machine.
+/// The documented duration of the cleanup. The assertion adds `ROOM` for other tests on the machine.
 const PROMISED: Duration = Duration::from_millis(100);
 const ROOM: Duration = Duration::from_millis(900);
 
@@ -21,14 +21,14 @@ async fn what_we_put_goes_within_a_tenth_of_a_second_and_the_rest_stays() {
     let entry = |address: &str| Entry {
         service: "iscsi".parse().unwrap(),
         interface: "vip0".to_owned(),
-        // As it was before a reboot.
+        // The index from before a reboot.
         link: 77,
         address: address.parse().unwrap(),
     };
     {
-        // A life that is over: one of its addresses is known to the kernel alone, as if the database had been lost.
+        // An earlier incarnation. One of its addresses is only in the kernel, as if the database had been lost.
         let db = LocalDb::open(dir.path()).await.unwrap();
-        // Somebody has added it anew after ours had gone.
+        // `FOREIGN[0]` was added again by another process after ours had been removed.
         db.add(vec![entry(ADDRESSES[0]), entry(FOREIGN[0]), entry("10.9.9.9/24")]).await.unwrap();
         let kernel = Netlink::open().unwrap();
         for address in ADDRESSES {

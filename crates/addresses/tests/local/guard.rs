@@ -1,7 +1,7 @@
 //! The guard with real processes.
 //!
-//! The daemon's part is played by this very file, started again ([`the_daemon`]): only a process of its own can be
-//! killed. What is measured is printed; the bounds that are asserted leave room for a busy machine.
+//! The test binary re-executes itself as the daemon ([`the_daemon`]), because only a separate process can be killed. Measurements
+//! are printed, and the asserted bounds allow for a busy machine.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
@@ -21,9 +21,9 @@ use nix::unistd::{Pid, getsid};
 
 use crate::{ADDRESSES, FOREIGN, SOON, link, namespace, there};
 
-/// Says what the daemon's part is to do; absent in an ordinary run.
+/// The environment variable with the simulated daemon's lease in milliseconds. Not set in an ordinary run.
 const PART: &str = "VIP_GUARD_TEST_PART";
-/// What the guard promises; it is asserted with room for other tests on the machine.
+/// The guard's documented reaction time. The assertions add `ROOM` for other tests on the machine.
 const PROMISED: Duration = Duration::from_millis(50);
 const ROOM: Duration = Duration::from_millis(450);
 
@@ -31,7 +31,8 @@ fn program() -> GuardProgram {
     GuardProgram { program: PathBuf::from(env!("CARGO_BIN_EXE_taskd-vip-guard")), args: vec![] }
 }
 
-/// The daemon's part: holds the addresses for the time that it was told, puts them, and says so and who its guard is.
+/// The simulated daemon: registers the addresses with the guard for the given time, adds them, and prints the guard's PID and the
+/// deadline.
 #[test]
 #[ignore = "the daemon's part, which the other tests start"]
 fn the_daemon() {
@@ -39,7 +40,7 @@ fn the_daemon() {
     let held = Duration::from_millis(held_ms.parse().unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
-        // What a library forgot to mark as close-on-exec.
+        // Simulates a descriptor that a library did not mark as close-on-exec.
         let _lock = nix::unistd::dup(std::fs::File::open("/").unwrap()).unwrap();
         let guard = Guard::start(Some(program()), false, &StallDetector::default());
         let pid = up(&guard).await;
@@ -49,7 +50,7 @@ fn the_daemon() {
         let until = BootClock.now() + held;
         hold(&guard.handle(), "iscsi", addresses.clone(), until).await;
         for (link, address) in addresses {
-            // Long enough for the kernel's own timer to have no part in this.
+            // Long enough that the kernel does not expire the address during the test.
             kernel.put(link, address, 1000).unwrap();
         }
         println!("\nheld {pid} {}", until.as_nanos());
@@ -66,7 +67,7 @@ async fn up(guard: &Guard) -> u32 {
     }
 }
 
-/// Until the guard knows: on a busy machine it may not say so in time.
+/// Repeats `hold` until the guard acknowledges it, which may time out on a busy machine.
 async fn hold(handle: &Handle, service: &str, addresses: Vec<(u32, IpNet)>, until: clock::Instant) {
     let service = service.parse().unwrap();
     harness::until("the guard knows", SOON, async || {
@@ -75,7 +76,7 @@ async fn hold(handle: &Handle, service: &str, addresses: Vec<(u32, IpNet)>, unti
     .await;
 }
 
-/// The daemon, killed at the end of the test whatever happens.
+/// The simulated daemon, which is killed on drop.
 struct Daemon {
     child: Child,
     guard: Pid,
@@ -109,7 +110,7 @@ impl Daemon {
         kill(Pid::from_raw(self.child.id().cast_signed()), signal).unwrap();
     }
 
-    /// Everything that it and its guard said, once both are gone.
+    /// Kills the daemon, and returns its stderr and that of its guard once both have exited.
     fn said(mut self) -> String {
         let _ = self.child.kill();
         let mut said = String::new();
@@ -122,17 +123,17 @@ impl Drop for Daemon {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // Killed with its daemon paused it would not end.
+        // A stopped guard would never exit.
         let _ = kill(self.guard, Signal::SIGCONT);
     }
 }
 
-/// Asks again and again; what it took, and the test's failure if it took too long.
+/// Polls until the condition is true, and returns the elapsed time. Panics after `SOON`.
 fn wait(what: &str, mut until: impl FnMut() -> bool) -> Duration {
     let began = Instant::now();
     while !until() {
         assert!(began.elapsed() < SOON, "not within {SOON:?}: {what}");
-        // What is waited for needs the processor as well.
+        // The awaited process needs CPU time too.
         std::thread::sleep(Duration::from_millis(1));
     }
     began.elapsed()
@@ -147,13 +148,13 @@ fn a_daemon_that_is_killed_leaves_no_address() {
     let Some(()) = namespace() else { return };
     let daemon = Daemon::start(Duration::from_secs(3600));
     assert_eq!((there(&ADDRESSES), there(&FOREIGN)), (2, 2));
-    // What whoever stops a service politely sends to everything in it.
+    // A graceful stop of a service may send these signals to all of its processes.
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGPIPE, Signal::SIGUSR1] {
         kill(daemon.guard, signal).unwrap();
     }
     assert_eq!(getsid(Some(daemon.guard)).unwrap(), daemon.guard, "it has a session of its own");
     let inherited = std::fs::read_dir(format!("/proc/{}/fd", daemon.guard)).unwrap().count();
-    // Standard input, output and errors; its copy of the socket, the timer, the kernel's socket. Nothing of its daemon.
+    // Stdin, stdout, stderr, the duplicated socket, the timer and the netlink socket. Nothing is inherited from the daemon.
     assert_eq!(inherited, 6, "descriptors of the guard");
     daemon.signal(Signal::SIGKILL);
     let took = wait("the addresses are gone", || there(&ADDRESSES) == 0);
@@ -247,9 +248,9 @@ fn a_guard_that_is_killed_is_noticed_and_its_successor_knows_everything() {
         );
         let second = up(&guard).await;
         assert_ne!(first, second);
-        // Another service's order is acknowledged with what was held before.
+        // The acknowledgment for another service also covers the addresses that were held before.
         hold(&handle, "other", vec![], BootClock.now() + SOON).await;
-        // Paused, it does not answer in time, and whoever asks goes on.
+        // A stopped guard does not acknowledge in time, and the caller continues.
         kill(Pid::from_raw(second.cast_signed()), Signal::SIGSTOP).unwrap();
         let refused =
             handle.hold(&"other".parse().unwrap(), vec![], BootClock.now() + SOON).await.unwrap_err();

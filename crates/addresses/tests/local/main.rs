@@ -1,4 +1,4 @@
-//! What this node alone does about its addresses, on the real kernel: in a network namespace of each test's own.
+//! A node's local address management on the real kernel. Each test has its own network namespace.
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it stands, in its helpers too")]
 
@@ -16,8 +16,8 @@ const ADDRESSES: [&str; 2] = ["172.0.20.241/24", "fd00:20::241/64"];
 const FOREIGN: [&str; 2] = ["172.0.20.7/24", "fd00:20::7/64"];
 const SOON: Duration = Duration::from_secs(30);
 
-/// A namespace with an interface `vip0` that has two addresses of somebody else. None, with a printed reason, if this
-/// user may not.
+/// Enters a new namespace with an interface `vip0` that has two foreign addresses. Returns `None`, and prints the reason, if the
+/// user lacks the permission.
 fn namespace() -> Option<()> {
     if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
         harness::skip(&format!("a network namespace needs root: {error}"));
@@ -28,7 +28,7 @@ fn namespace() -> Option<()> {
     for step in
         steps.into_iter().chain(FOREIGN.map(|address| format!("address add {address} dev vip0 nodad")))
     {
-        // IPv4 knows no duplicate detection.
+        // `nodad` applies only to IPv6.
         let step = if step.contains("172.") { step.replace(" nodad", "") } else { step };
         let done = Command::new("ip").args(step.split(' ')).status().expect("ip is installed");
         assert!(done.success(), "ip {step}");
@@ -36,9 +36,10 @@ fn namespace() -> Option<()> {
     Some(())
 }
 
-/// How many of them the kernel has, by its own files: nothing of ours is asked, and no program has to be started.
+/// Returns how many of `addresses` the kernel has. Reads `/proc`, so that it neither depends on the code under test nor starts a
+/// process.
 fn there(addresses: &[&str]) -> usize {
-    // Of this thread: it alone has moved to the namespace.
+    // Only this thread has entered the namespace.
     let read = |name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap();
     let (four, six) = (read("fib_trie"), read("if_inet6"));
     let is_there = |address: &&&str| match address.parse::<IpNet>().unwrap().addr() {

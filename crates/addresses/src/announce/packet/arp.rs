@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::{ARP, BROADCAST, Claim, NOBODY, Says, take};
 use crate::net::Mac;
 
-/// First bytes of every ARP packet, which say that it maps IPv4 addresses to Ethernet addresses.
+/// Header of every ARP packet that maps IPv4 addresses to Ethernet addresses.
 const KIND: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 /// ARP packet in its Ethernet frame.
@@ -15,35 +15,35 @@ pub struct Arp {
     pub destination: Mac,
     /// Hardware address of the machine that sent the frame.
     pub source: Mac,
-    /// Says whether the packet is a request or a reply.
+    /// Whether the packet is a request or a reply.
     pub operation: Operation,
     /// Hardware address at which the sender's IP address can be reached.
     pub sender_mac: Mac,
-    /// IP address of the sender; 0.0.0.0 if the packet only asks whether another machine has the target address.
+    /// IP address of the sender, or 0.0.0.0 in a probe.
     pub sender: Ipv4Addr,
     /// Hardware address of the target; has no meaning in a request.
     pub target_mac: Mac,
-    /// IP address that a request asks for. In a reply, the IP address of the machine that gets the answer.
+    /// IP address to resolve in a request. In a reply, the IP address of the requester.
     pub target: Ipv4Addr,
 }
 
 /// Kind of an ARP packet: a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Question which machine has the target address.
+    /// A request for the hardware address of the target.
     Request,
-    /// Answer of the machine that has the address.
+    /// The reply of the machine that has the address.
     Reply,
 }
 
 impl Arp {
-    /// Creates an ARP probe, which asks whether another machine has `address`, without claiming it. Other machines do not change
-    /// their neighbour tables because of it.
+    /// Creates an ARP probe, which checks whether another machine has `address`, without claiming it. Other machines do not
+    /// change their neighbor tables because of it.
     pub fn probe(mac: Mac, address: Ipv4Addr) -> Self {
         Self { sender: Ipv4Addr::UNSPECIFIED, ..Self::announcement(mac, address) }
     }
 
-    /// Creates a gratuitous ARP request, which tells all machines on the network that `address` is at `mac`.
+    /// Creates a gratuitous ARP request, which announces to all machines on the network that `address` is at `mac`.
     pub fn announcement(mac: Mac, address: Ipv4Addr) -> Self {
         Self {
             destination: BROADCAST,
@@ -56,10 +56,10 @@ impl Arp {
         }
     }
 
-    /// Creates a gratuitous ARP reply, which tells all machines on the network that `address` is at `mac`.
+    /// Creates a gratuitous ARP reply, which announces to all machines on the network that `address` is at `mac`.
     ///
-    /// Its target hardware address is the sender's (RFC 5944, 4.6). Linux recognises a gratuitous reply only by that; any other
-    /// reply cannot replace a neighbour entry younger than `locktime` (one second).
+    /// Its target hardware address is the sender's (RFC 5944, 4.6). Linux recognizes a gratuitous reply only by that; any other
+    /// reply cannot replace a neighbor entry younger than `locktime` (one second).
     pub fn gratuitous_reply(mac: Mac, address: Ipv4Addr) -> Self {
         Self { operation: Operation::Reply, target_mac: mac, ..Self::announcement(mac, address) }
     }
@@ -84,7 +84,7 @@ impl Arp {
         parts.concat()
     }
 
-    /// Parses a frame, and ignores the padding after the packet. Returns none if it is no ARP packet for IPv4.
+    /// Parses a frame, and ignores the padding after the packet. Returns `None` if it is not an ARP packet for IPv4.
     pub fn parse(mut frame: &[u8]) -> Option<Self> {
         let rest = &mut frame;
         let (destination, source) = (Mac(take(rest)?), Mac(take(rest)?));
@@ -107,10 +107,10 @@ impl Arp {
         })
     }
 
-    /// Returns what the packet says about the owner of an address; none if it says nothing about that.
+    /// Returns the packet's claim to an address, if it makes one.
     ///
-    /// A question whether another machine has an address counts only as a broadcast, as in RFC 5227. Switches that track devices
-    /// send the same packet to single hosts, without wanting the address.
+    /// A probe counts only if it is broadcast, as in RFC 5227. Switches that track devices send the same packet to single hosts,
+    /// without intending to use the address.
     pub fn claim(&self) -> Option<Claim> {
         let claim = |address, says| Some(Claim { address: IpAddr::V4(address), mac: self.sender_mac, says });
         if !self.sender.is_unspecified() {

@@ -1,4 +1,4 @@
-//! Ethernet frames that ask for an address or announce it: encoding and parsing, without IO.
+//! Encoding and parsing of the Ethernet frames that probe for an address or announce it, without I/O.
 
 mod arp;
 pub use arp::{Arp, Operation};
@@ -17,27 +17,27 @@ const NOBODY: Mac = Mac([0; 6]);
 const ARP: [u8; 2] = 0x0806_u16.to_be_bytes();
 const IPV6: [u8; 2] = 0x86dd_u16.to_be_bytes();
 
-/// Statement of another machine that it has an IP address, or is about to take it.
+/// Another machine's claim that it has an IP address, or is about to take it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// IP address that the machine has or wants.
+    /// IP address that is claimed.
     pub address: IpAddr,
-    /// Hardware address of the machine that has the IP address, or wants it.
+    /// Hardware address of the claiming machine.
     pub mac: Mac,
-    /// Says whether the machine has the address or only wants it.
+    /// Whether the machine has the address or is only probing for it.
     pub says: Says,
 }
 
-/// Says whether a machine has an address or only wants it.
+/// Whether a machine has an address or is only probing for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Says {
     /// The sender of the frame has the address.
     Has,
-    /// The sender of the frame is about to take the address, and asks whether another machine has it.
+    /// The sender of the frame is about to take the address, and probes whether another machine has it.
     Wants,
 }
 
-/// Creates a frame that asks whether another machine has `address`, without claiming it: an ARP probe (RFC 5227), or the
+/// Creates a frame that probes whether another machine has `address`, without claiming it: an ARP probe (RFC 5227), or the
 /// solicitation of duplicate address detection (RFC 4862).
 pub fn question(mac: Mac, address: IpAddr) -> Vec<u8> {
     match address {
@@ -47,8 +47,8 @@ pub fn question(mac: Mac, address: IpAddr) -> Vec<u8> {
 }
 
 /// Creates the frames that announce once that `address` is at `mac`. For IPv4 these are both forms of gratuitous ARP, because
-/// some machines accept only one form; for IPv6 an unsolicited neighbour advertisement. `router` says whether this machine
-/// forwards IPv6 packets, because neighbours would otherwise remove a router from their lists.
+/// some machines accept only one form; for IPv6 an unsolicited neighbor advertisement. `router` must be true if this machine
+/// forwards IPv6 packets, because neighbors would otherwise remove a router from their lists.
 pub fn announcements(mac: Mac, address: IpAddr, router: bool) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(address) => {
@@ -58,7 +58,7 @@ pub fn announcements(mac: Mac, address: IpAddr, router: bool) -> Vec<Vec<u8>> {
     }
 }
 
-/// Returns what a frame says about the owner of an address; none if it says nothing about that.
+/// Returns a frame's claim to an address, if it makes one.
 pub fn claim(frame: &[u8]) -> Option<Claim> {
     let claim = match frame.get(12..14)?.try_into().ok()? {
         ARP => Arp::parse(frame)?.claim(),
@@ -69,7 +69,7 @@ pub fn claim(frame: &[u8]) -> Option<Claim> {
     (claim.mac != NOBODY && claim.mac.0[0] & 1 == 0).then_some(claim)
 }
 
-/// Removes and returns the first `N` bytes; none if there are fewer.
+/// Removes and returns the first `N` bytes, or `None` if there are fewer.
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (head, rest) = bytes.split_first_chunk::<N>()?;
     *bytes = rest;
@@ -89,7 +89,7 @@ mod tests {
             .collect()
     }
 
-    /// As Linux 6.18 sent them on a veth pair.
+    /// The frames were captured from Linux 6.18 on a veth pair.
     #[test]
     fn what_frames_of_a_kernel_say() {
         let (has, wants) = (Says::Has, Says::Wants);
@@ -160,7 +160,7 @@ mod tests {
         let address = "192.0.2.7".parse().unwrap();
         let probe = Arp::probe(mac, address);
         let table = [
-            // What switches that track devices send to a single host (and what makes Windows see a duplicate).
+            // Switches that track devices send this to a single host, which makes Windows report a duplicate address.
             ("a probe to one host only", Arp { destination: Mac([2, 0, 0, 0, 0, 9]), ..probe }),
             ("a group has nothing", Arp { sender_mac: BROADCAST, ..Arp::announcement(mac, address) }),
             ("nobody has nothing", Arp { sender_mac: NOBODY, ..Arp::announcement(mac, address) }),
@@ -207,7 +207,7 @@ mod tests {
                 let (at, cut) = (at.index(frame.len()), cut.index(frame.len()));
                 frame[at] = byte;
                 let _ = claim(&frame);
-                // Each of these is as long as it has to be.
+                // These frames have no padding, so any truncation makes them invalid.
                 prop_assert_eq!(claim(&frame[..cut]), None);
                 for kind in [ARP, IPV6] {
                     let mut noise = noise.clone();

@@ -1,4 +1,4 @@
-//! Neighbour solicitations and advertisements (RFC 4861) in IPv6 over Ethernet, as used by RFC 4862.
+//! Neighbor solicitations and advertisements (RFC 4861) in IPv6 over Ethernet, as used by RFC 4862.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -6,7 +6,7 @@ use super::{Claim, IPV6, Says, take};
 use crate::net::Mac;
 
 const ICMPV6: u8 = 58;
-/// Hop limit that a neighbour message must have. Routers lower the hop limit, so a packet with this value comes from the same
+/// Hop limit that a neighbor message must have. Routers lower the hop limit, so a packet with this value comes from the same
 /// link.
 const HOP_LIMIT: u8 = 255;
 const SOLICITATION: u8 = 135;
@@ -20,37 +20,37 @@ const OVERRIDE: u8 = 0x20;
 
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// IPv6 neighbour solicitation or advertisement in its Ethernet frame.
+/// IPv6 neighbor solicitation or advertisement in its Ethernet frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Neighbour {
     /// Hardware address of the machine that should receive the frame, or of a multicast group.
     pub destination: Mac,
     /// Hardware address of the machine that sent the frame.
     pub source: Mac,
-    /// IP address of the sender; `::` if the sender only asks whether another machine has the target address.
+    /// IP address of the sender, or `::` during duplicate address detection.
     pub from: Ipv6Addr,
     /// IP address that the message is sent to, which may be that of a multicast group.
     pub to: Ipv6Addr,
     /// IP address that the message is about.
     pub target: Ipv6Addr,
-    /// Says whether the message is a solicitation or an advertisement, with its flags.
+    /// The kind of the message, with its flags.
     pub message: Message,
     /// Hardware address in the message's options: the sender's in a solicitation, the target's in an advertisement.
     pub link_address: Option<Mac>,
 }
 
-/// Kind of an IPv6 neighbour message: a solicitation or an advertisement.
+/// Kind of an IPv6 neighbor message: a solicitation or an advertisement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Question which machine has the target address.
+    /// A request for the hardware address of the target.
     Solicitation,
-    /// Statement that the sender has the target address.
+    /// A claim that the sender has the target address.
     Advertisement {
         /// True if the sender is a router.
         router: bool,
-        /// True if the advertisement answers a solicitation, false if it was sent unasked.
+        /// True if the advertisement responds to a solicitation.
         solicited: bool,
-        /// Override flag: true if the receiver should replace the hardware address that it knows.
+        /// Override flag: true if the receiver should replace its cached hardware address.
         replaces: bool,
     },
 }
@@ -68,7 +68,8 @@ fn group_mac(group: Ipv6Addr) -> Mac {
 }
 
 impl Neighbour {
-    /// Creates a solicitation that asks whether another machine has `address`, without claiming it (duplicate address detection).
+    /// Creates a solicitation that probes whether another machine has `address`, without claiming it (duplicate address
+    /// detection).
     pub fn detection(mac: Mac, address: Ipv6Addr) -> Self {
         let to = solicited_node(address);
         Self {
@@ -128,8 +129,8 @@ impl Neighbour {
         parts.concat()
     }
 
-    /// Parses a frame. Returns none for frames that are no neighbour message, that a receiver has to discard (RFC 4861, 7.1), or
-    /// that have extension headers, which are not used here.
+    /// Parses a frame. Returns `None` if it is not a neighbor message, if a receiver has to discard it (RFC 4861, 7.1), or if it
+    /// has extension headers, which are not used here.
     pub fn parse(mut frame: &[u8]) -> Option<Self> {
         let rest = &mut frame;
         let (destination, source) = (Mac(take(rest)?), Mac(take(rest)?));
@@ -172,7 +173,7 @@ impl Neighbour {
         sound.then_some(Self { destination, source, from, to, target, message, link_address })
     }
 
-    /// Returns what the message says about the owner of an address.
+    /// Returns the message's claim to an address.
     pub fn claim(&self) -> Claim {
         let (address, says) = match self.message {
             Message::Advertisement { .. } => (self.target, Says::Has),
@@ -183,8 +184,8 @@ impl Neighbour {
     }
 }
 
-/// Returns the hardware address in the first option of this kind. The outer none means that the options are malformed, the inner
-/// none that there is no such option.
+/// Returns the hardware address in the first option of this kind. The outer `None` means that the options are malformed, and the
+/// inner `None` that there is no such option.
 fn link_address(mut options: &[u8], wanted: u8) -> Option<Option<Mac>> {
     let mut found = None;
     while let Some((&kind, after)) = options.split_first() {
@@ -227,14 +228,14 @@ mod tests {
         "2001:db8::7".parse().unwrap()
     }
 
-    /// The advertisement is what Linux sends for the same address (`ndisc_notify`), byte for byte.
+    /// The advertisement is byte for byte the one that Linux sends for the same address (`ndisc_notify`).
     #[test]
     fn the_frames_that_are_sent() {
         let advertisement = "333300000001 02000000000b 86dd 60000000 0020 3a ff
              20010db8000000000000000000000007 ff020000000000000000000000000001
              8800f914 20000000 20010db8000000000000000000000007 020102000000000b";
         assert_eq!(Neighbour::announcement(MAC, target(), false).to_frame(), bytes(advertisement));
-        // Linux adds a nonce to this one (RFC 7527); the checksum is another program's.
+        // Linux adds a nonce to this message (RFC 7527), so the checksum was computed by another tool.
         let detection = "3333ff000007 02000000000b 86dd 60000000 0018 3a ff
              00000000000000000000000000000000 ff0200000000000000000001ff000007
              87004ce1 00000000 20010db8000000000000000000000007";
@@ -253,7 +254,7 @@ mod tests {
             let mut frame = good.to_frame();
             frame[at] = byte;
             if at > 57 {
-                // Otherwise only its checksum is wrong.
+                // Recompute the checksum, so that it is not the reason for the rejection.
                 frame[56..58].fill(0);
                 let checksum = !sum(good.from, good.to, &frame[54..]);
                 frame[56..58].copy_from_slice(&checksum.to_be_bytes());

@@ -3,24 +3,25 @@
 //! | attribute | IPv4 | IPv6 |
 //! |---|---|---|
 //! | `valid_lft` | as requested | as requested |
-//! | `preferred_lft` | the same | 0: the address is *deprecated*, but still answers. Linux would otherwise choose it, as the newest of its network, for outgoing connections, and these must not use an address that can move away. (keepalived gets the same effect with a /128.) |
+//! | `preferred_lft` | the same | 0: the address is *deprecated*, but still receives traffic. Linux would otherwise choose it, as the newest of its network, for outgoing connections, and these must not use an address that can move away. (keepalived gets the same effect with a /128.) |
 //! | `IFA_PROTO` | `0x54` | `0x54` |
 //! | label | as configured, or `eth1:vip` if that has at most 15 bytes | – |
 //! | broadcast | that of the network, if it has one (like `ip address add … brd +`) | – |
 //! | duplicate detection | – (taskd probes) | off (`NODAD`; taskd probes) |
-//! | route to its network | as with `ip`: none if the interface has another address of the network (ours is *secondary* then), otherwise its own | its own, with a metric of 65536; none for a /128 |
+//! | route to its network | as with `ip`: none if the interface has another address of the network (ours is *secondary* then), otherwise its own | its own, with a metric of 65536, or `None` for a /128 |
 //!
 //! The metric is needed because Linux keeps one route per network, metric and interface, with the lifetime that was written last.
-//! An address with a lifetime of 2 s beside one that a router announced would otherwise take the machine's own route with it.
+//! An address with a lifetime of 2 s alongside one that a router announced would otherwise make the machine's own route expire
+//! with it.
 //!
 //! Before an IPv4 address is written or removed, `promote_secondaries` is set on its interface. Without it, removing our address
 //! could remove the machine's own (see `promote`). No other setting is changed.
 //!
 //! # Before Linux 5.18
-//! The kernel ignores `IFA_PROTO`, and no address is [`ours`](Address::ours). After a crash, only the local database then says
-//! which addresses to remove; if it is lost, the addresses' lifetimes end them within seconds. An existing address with a
-//! lifetime counts as a leftover when the same one is added for the first time. One without a lifetime never does, on any kernel.
-//! [`Backend::keeps_tags`] tells the two cases apart.
+//! The kernel ignores `IFA_PROTO`, and no address is [`ours`](Address::ours). After a crash, only the local database then
+//! identifies the addresses to remove; if it is lost, the addresses expire within seconds. An existing address with a lifetime
+//! counts as a leftover when the same one is added for the first time. One without a lifetime never does, on any kernel.
+//! [`Backend::keeps_tags`] distinguishes the two cases.
 //!
 //! # Namespaces
 //! A socket belongs to the network namespace of the thread that opens it. [`Netlink::open`] opens the socket for writes. Lists
@@ -94,8 +95,8 @@ impl Netlink {
         Ok(Self { writing: Mutex::new(writing), keeps_tags: AtomicBool::new(has_proto(&release)) })
     }
 
-    /// Notices that the kernel stores tags on addresses, if a listed address has one. Distributions backport features, so that
-    /// the kernel's version alone is not reliable.
+    /// Records that the kernel stores tags on addresses, if a listed address has one. Distributions backport features, so the
+    /// kernel's version alone is not reliable.
     fn learn(&self, listed: &[Listed]) {
         if listed.iter().any(|one| one.proto.is_some()) {
             self.keeps_tags.store(true, Ordering::Relaxed);
@@ -118,8 +119,8 @@ impl Backend for Netlink {
             let listed = socket::list(wire::list_addresses).await.map_err(|why| explain(doing, "", why))?;
             let listed = addresses(&listed);
             self.learn(&listed);
-            // Listed after the addresses, so that new interfaces are included. Those that disappeared took their addresses with
-            // them.
+            // Listed after the addresses, so that new interfaces are included. An interface that has disappeared has no addresses
+            // left.
             let names = watch::list_names().await.map_err(|why| explain(doing, "", why))?;
             Ok(listed.into_iter().map(|one| full(one, &names)).collect())
         }
@@ -163,7 +164,7 @@ impl Backend for Netlink {
                 return Err(explain(&format!("remove {address} from {interface}"), &interface, why));
             }
         };
-        // The address goes first, because its removal has a deadline. An IPv6 route that cannot be deleted expires.
+        // The address is removed first, because its removal has a deadline. An IPv6 route that cannot be deleted expires.
         if let Err(error) = writing.routes.remove(&mut writing.exchange, address.addr()) {
             tracing::warn!(%error, "cannot remove a route after its address");
         }
@@ -223,7 +224,7 @@ impl Netlink {
     }
 
     /// Returns the existing address if it belongs to another program. Such an address does not carry this daemon's tag. On a
-    /// kernel without tags, it is recognised by its unlimited lifetime, which this daemon's addresses never have.
+    /// kernel without tags, it is recognized by its unlimited lifetime, which this daemon's addresses never have.
     fn foreign(&self, exchange: &mut Exchange, link: u32, address: IpNet) -> Result<Option<IpNet>, NetError> {
         let listed = exchange.ask(wire::list_addresses(), NLM_F_DUMP);
         let listed = addresses(&listed.map_err(|why| explain("list addresses", "", why))?);

@@ -1,4 +1,4 @@
-//! Check whether this process may manage addresses.
+//! Checks whether this process may manage addresses.
 
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
@@ -9,11 +9,11 @@ use super::wire;
 /// Index that no interface has, for a request that cannot change anything.
 const NO_LINK: u32 = i32::MAX as u32;
 
-/// Tests, without changing anything, whether the process may change addresses and use packet sockets. Looking at its capabilities
+/// Tests, without changing anything, whether the process may change addresses and use packet sockets. Inspecting its capabilities
 /// is not enough: in a container they may apply to another network namespace.
 ///
 /// # Errors
-/// The error says what is missing and how to grant it, as a sentence.
+/// The error states what is missing and how to grant it, as a sentence.
 pub fn permitted() -> Result<(), String> {
     let mut missing = Vec::new();
     let nowhere = ipnet::IpNet::from(std::net::IpAddr::from([192, 0, 2, 1]));

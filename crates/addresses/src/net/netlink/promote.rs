@@ -1,4 +1,4 @@
-//! Keeps the removal of one of our addresses from removing others.
+//! Prevents the removal of a virtual IP from removing other addresses.
 //!
 //! When Linux removes the first IPv4 address of a network on an interface, it removes all others of that network too, unless
 //! `promote_secondaries` is set. (systemd sets it by default.) Our address can be the first one if the machine's own comes later,

@@ -15,8 +15,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::wire::{self, Reply};
 
-/// Upper bound on waiting for the kernel's answer to a change. The change is complete when `send` returns; `send` itself can take
-/// long while another process holds the kernel's lock for network configuration.
+/// Upper bound on waiting for the kernel's response to a change. The change is complete when `send` returns; `send` itself can
+/// take long while another process holds the kernel's lock for network configuration.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(250);
 
 /// Upper bound on waiting for the kernel's list of addresses or interfaces.
@@ -25,7 +25,7 @@ pub(super) const LIST_WITHIN: Duration = Duration::from_secs(1);
 /// Size of the receive buffer. The kernel's datagrams have at most 32 KiB.
 const DATAGRAM_MAX: usize = 64 * 1024;
 
-/// Upper bound on answers to earlier requests that are skipped while waiting for the right one.
+/// Upper bound on the responses to earlier requests that are skipped while waiting for the current one.
 const STALE_MAX: usize = 64;
 
 /// Buffer size of the socket that receives changes, enough for several thousand events.
@@ -38,9 +38,9 @@ const GROUPS: u32 = 0x1 | 0x10 | 0x100;
 /// Error of a netlink request to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KernelError {
-    /// The kernel or the socket refused the request.
+    /// The kernel or the socket rejected the request.
     Refused(Errno),
-    /// The kernel did not answer within this time.
+    /// The kernel did not respond within this time.
     Late(Duration),
 }
 
@@ -66,7 +66,7 @@ fn receive(fd: &impl AsRawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     }
 }
 
-/// Blocking netlink socket that sends one request at a time and receives the answer.
+/// Blocking netlink socket that sends one request at a time and receives the response.
 #[derive(Debug)]
 pub(super) struct Exchange {
     fd: OwnedFd,
@@ -82,7 +82,7 @@ impl Exchange {
         Ok(Self { fd, buffer: vec![0; DATAGRAM_MAX], sequence: 0 })
     }
 
-    /// Sends a change, and waits until the kernel has made or refused it.
+    /// Sends a change, and waits until the kernel has applied or rejected it.
     pub(super) fn change(&mut self, message: RouteNetlinkMessage, flags: u16) -> Result<(), KernelError> {
         self.ask(message, flags | NLM_F_ACK).map(drop)
     }
@@ -105,7 +105,7 @@ impl Exchange {
             };
             for (sequence, _, said) in wire::decode(&self.buffer[..length]) {
                 match said {
-                    // Answer to an earlier request that timed out.
+                    // A response to an earlier request that timed out.
                     _ if sequence != self.sequence => stale += 1,
                     Reply::Message(message) => messages.push(message),
                     Reply::Refused(errno) => return Err(errno.into()),
@@ -134,7 +134,7 @@ pub(super) async fn list(
     tokio::time::timeout(LIST_WITHIN, listing).await.unwrap_or(Err(KernelError::Late(LIST_WITHIN)))
 }
 
-/// Requests a list from the kernel once; none if the list is inconsistent because something changed in the meantime.
+/// Requests a list from the kernel once. Returns `None` if a concurrent change has made the list inconsistent.
 async fn list_once(ask: RouteNetlinkMessage) -> Result<Option<Vec<RouteNetlinkMessage>>, KernelError> {
     let socket = Socket::new(open(SockFlag::SOCK_NONBLOCK)?)?;
     send(socket.0.as_raw_fd(), &wire::encode(ask, NLM_F_DUMP, 1), MsgFlags::empty())?;
@@ -175,7 +175,7 @@ impl Socket {
     /// Opens a socket that receives all changes of addresses and interfaces.
     pub(super) fn listening() -> Result<Self, Errno> {
         let fd = open(SockFlag::SOCK_NONBLOCK)?;
-        // Exceeding the system's limit needs CAP_NET_ADMIN. A dry run has none and uses what it gets.
+        // Exceeding the system's limit needs CAP_NET_ADMIN. A dry run lacks it, and uses the largest permitted size.
         if setsockopt(&fd.as_fd(), sockopt::RcvBufForce, &LISTEN_BYTES).is_err() {
             setsockopt(&fd.as_fd(), sockopt::RcvBuf, &LISTEN_BYTES)?;
         }

@@ -34,8 +34,8 @@ pub(super) async fn run(socket: Socket, mut names: Names, events: mpsc::Sender<N
                 }
             }
             Err(Errno::ENOBUFS | Errno::EMSGSIZE) => {
-                // Events still in the socket must not follow the overrun: the receiver lists everything then, and would take an
-                // old event for a new one.
+                // Events still in the socket must not follow the overrun: the receiver lists everything then, and would mistake
+                // an old event for a new one.
                 let drained = socket.drain(&mut buffer).await;
                 if let Ok(fresh) = list_names().await {
                     names = fresh;

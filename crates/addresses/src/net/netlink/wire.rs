@@ -1,4 +1,4 @@
-//! Encoding and decoding of netlink messages, without IO.
+//! Encoding and decoding of netlink messages, without I/O.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,8 @@ const ROUTE_METRIC: u32 = 1 << 16;
 /// Maximum length of an interface's name, and of an address's label.
 const LABEL_MAX: usize = 15;
 
-/// Returns the label under which `ifconfig` and `ip` show an IPv4 address that the daemon adds; none if it would be too long.
+/// Returns the label under which `ifconfig` and `ip` show an IPv4 address that the daemon adds, or `None` if it would be too
+/// long.
 pub(super) fn label(interface: &str) -> Option<String> {
     let label = format!("{interface}:vip");
     (label.len() <= LABEL_MAX).then_some(label)
@@ -109,9 +110,9 @@ pub(super) fn encode(message: RouteNetlinkMessage, flags: u16, sequence: u32) ->
 pub(super) enum Reply {
     /// Entry of a requested list, or a reported change.
     Message(RouteNetlinkMessage),
-    /// The request was refused.
+    /// The request was rejected.
     Refused(Errno),
-    /// The request was carried out, or the list is complete.
+    /// The request was executed, or the list is complete.
     Done,
     /// Any other message, which is ignored.
     Other,
@@ -155,9 +156,9 @@ fn said(payload: NetlinkPayload<RouteNetlinkMessage>) -> Reply {
 pub(super) struct Listed {
     pub(super) link: u32,
     pub(super) address: IpNet,
-    /// Tag of the address (`IFA_PROTO`); none if it has no tag, or if the kernel does not store tags.
+    /// Tag of the address (`IFA_PROTO`), or `None` if it has no tag, or if the kernel does not store tags.
     pub(super) proto: Option<u8>,
-    /// Remaining lifetime of the address in seconds; none if it is unlimited.
+    /// Remaining lifetime of the address in seconds, or `None` if it is unlimited.
     pub(super) valid_for: Option<u32>,
 }
 
@@ -188,7 +189,7 @@ pub(super) fn address(message: &AddressMessage) -> Option<Listed> {
 }
 
 /// Returns the interface that a netlink message is about. Ignores the messages that a bridge sends about its ports, because these
-/// say "deleted" when a port only leaves the bridge.
+/// report a deletion when a port only leaves the bridge.
 pub(super) fn interface(message: &LinkMessage) -> Option<Interface> {
     if message.header.interface_family != AddressFamily::Unspec {
         return None;
