@@ -1,4 +1,4 @@
-//! Writes TOML in which text from the input remains text, and validates it.
+//! Writes TOML, escaping all text from the input, and validates it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

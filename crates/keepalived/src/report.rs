@@ -29,7 +29,7 @@ pub struct Finding {
     pub line: usize,
     /// The effect on the behavior.
     pub severity: Severity,
-    /// The difference and its remedy.
+    /// A description of the difference and of how to resolve it.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! Expands a file to lines of words: removes comments, and applies conditions, variables and includes.
+//! Expands a file to lines of tokens: removes comments, and applies conditions, variables and includes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const LINES_MAX: usize = 20_000;
 /// The maximum number of bytes that one node's configuration expands to, counting each level of expansion.
 const EXPANDED_BYTES_MAX: usize = 8 * FILE_BYTES_MAX;
 
-/// The maximum nesting of includes and variables, which ends a cycle.
+/// The maximum nesting of includes and variables, which terminates a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// The directory of the configuration on a node.
