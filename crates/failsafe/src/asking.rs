@@ -15,7 +15,7 @@ use crate::batch::Request;
 use crate::checks::{TIMEOUT, not_responding};
 use crate::handle::Handle;
 
-/// The timeout of a request while a test plants [`Bug::MajorityPromise`], which must not wait for silent nodes.
+/// The timeout of a request while a test injects [`Bug::MajorityPromise`], which must not wait for unresponsive nodes.
 const MAJORITY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The timeout of all rounds together.
@@ -37,7 +37,7 @@ impl Promisers for Handle {
             let is_urgent = subjects.iter().any(|subject| matches!(subject, Subject::Service { .. }));
             let (request, this) = (Request { subjects, attempts }, self.clone());
             let collect = move |request| async move { this.collect(request).await }.boxed();
-            // The short promises for services must not wait for another round. Their holder merges them itself.
+            // Promises for services are too short-lived to wait for another round. Their holder batches its own requests.
             let promises =
                 if is_urgent { collect(request) } else { self.batches().submit(request, collect).boxed() };
             let promises = timeout(TOTAL_TIMEOUT, promises).await;

@@ -25,7 +25,7 @@ pub(crate) struct Request {
     pub(crate) attempts: Vec<AttemptId>,
 }
 
-/// A request that waits for its turn.
+/// A merged request that waits for the next round.
 struct Batch {
     /// Taken when the request is sent.
     request: Arc<Mutex<Option<Request>>>,

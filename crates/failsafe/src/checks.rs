@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_millis(900);
 /// The longest interval between two successful checks of a node in a small cluster.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same in a large cluster, per node on the roster.
+/// The longest interval between two successful checks of a node in a large cluster, per node on the roster.
 const INTERVAL_PER_NODE: Duration = Duration::from_secs(1);
 
 /// The interval between two checks of a node while this node cannot reach ZooKeeper.
@@ -38,7 +38,7 @@ const SPACING: Duration = Duration::from_millis(160);
 /// The duration from which a check indicates overload. This matters only if the roster exceeds a [`BURST`].
 const SLOW: Duration = Duration::from_millis(250);
 
-/// The number of further starts that a slow check uses up. If all checks are slow, their rate falls below the idle rate.
+/// The number of extra tokens that a slow check consumes. If all checks are slow, their rate falls below the idle rate.
 const SLOW_PENALTY: u32 = 7;
 
 /// Returns the denial that results from a failed request to `node`.
@@ -131,7 +131,7 @@ impl Checks {
         Self { targets: BTreeMap::new(), starts, jitter, disconnected_since: None, leader: None }
     }
 
-    /// Adopts the other nodes of the copy, and their entries in ZooKeeper.
+    /// Sets the nodes to check from the copy of the roster (`others`), and records their entries in ZooKeeper.
     pub(crate) fn update(&mut self, others: &Peers, roster: &Roster, now: Instant) {
         self.targets.retain(|node, target| others.get(node) == Some(&target.peer));
         for (node, peer) in others {

@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The time after which an absent node is removed from the roster. It exceeds the longest gap after which a holder restores its
-/// addresses, so that such a holder still asks every node that may have taken the service during the gap.
+/// addresses, so that such a holder still queries every node that may have taken the service during the gap.
 const ABSENCE_MAX: Duration = Duration::from_secs(1_800);
 
 /// The number of admitted members that must remain after such a removal. The removed node needs one of them to return.
@@ -59,7 +59,7 @@ struct Driver {
     sponsored: BTreeMap<(NodeId, u32), Instant>,
     /// The time since which each absent node has been absent, by its name and its last membership.
     absent: BTreeMap<(NodeId, String), Instant>,
-    /// The last membership of the node that this one is to replace, and the time since which it is known to have ended.
+    /// The last membership of the node that this one is to replace, and the time since which it is known to have expired.
     vacancy: Option<(String, Instant)>,
     /// The time at which this daemon first found the roster of a restored cluster empty.
     restored_at: Option<Instant>,
@@ -132,7 +132,7 @@ impl Driver {
                 && session.is_connected()
             {
                 match self.reconcile(session, found).await {
-                    // The follower reports the version that has won.
+                    // The follower will deliver the version that was committed.
                     Ok(()) | Err(StoreError::Contended) => {}
                     Err(error) => self.warn(&error.to_string()),
                 }
@@ -151,8 +151,8 @@ impl Driver {
         }
     }
 
-    /// Returns the current version of the roster and each later one, until the session ends. Without a session, the stream waits
-    /// forever. Unlike a future that the loop drops at each tick, it keeps a slow read in progress.
+    /// Returns the current version of the roster and each later one, until the session expires or is closed. Without a session,
+    /// the stream waits forever. Unlike a future that the loop drops at each tick, it keeps a slow read in progress.
     fn versions(&self, session: Option<&Session>) -> BoxStream<'static, Found> {
         let Some(session) = session else { return stream::pending().boxed() };
         let follower = session.link.follow_node(self.handle.options().layout.roster());
@@ -315,7 +315,7 @@ impl Driver {
         self.store().await || self.local.bound_for().is_zero()
     }
 
-    /// Returns true if this node may overwrite `namesake`, the entry with its name, as far as that node's presence is concerned.
+    /// Returns true if `namesake`, the entry with this node's name, belongs to no running node and may be overwritten.
     fn is_vacant(&mut self, namesake: &Entry, absent: &BTreeSet<NodeId>) -> bool {
         if self.memberships.contains(&namesake.member) {
             return true;
@@ -345,7 +345,7 @@ impl Driver {
         }
     }
 
-    /// Admits the pending nodes that every holder now has to ask. The stored copy must match `roster`.
+    /// Admits the pending nodes whose promises every holder now needs. The stored copy must match `roster`.
     fn sponsor(&mut self, roster: &mut Roster) {
         let (now, own) = (self.now(), &self.handle.options().settings.node);
         let sponsors = roster.nodes.iter().filter(|entry| entry.is_admitted && entry.departure.is_none());

@@ -57,7 +57,7 @@ pub(crate) struct File {
     path: PathBuf,
     /// The content on disk. Not set if there is none, or if a write has not succeeded and it is uncertain.
     stored: Option<Stored>,
-    /// True if another program had changed the file when it was opened.
+    /// True if another process had changed the file before it was opened.
     was_altered: bool,
     /// The write in progress, which returns its content.
     writing: Option<JoinHandle<io::Result<Stored>>>,

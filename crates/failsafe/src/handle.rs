@@ -59,7 +59,7 @@ struct Shared {
     /// Signals that the checks of other nodes may be outdated.
     changes: Notify,
     published: Mutex<Published>,
-    /// Locked after `published`, if both are.
+    /// Lock order: after `published`.
     checks: Mutex<Checks>,
     batches: Batches,
 }
@@ -87,7 +87,7 @@ impl Handle {
         &self.0.ledger
     }
 
-    /// Returns the access for a component that holds services or attempts.
+    /// Returns the handles for a component that holds services or attempts.
     pub fn access(&self) -> Access {
         Access { ledger: self.0.ledger.clone(), promisers: Arc::new(self.clone()) }
     }
@@ -253,7 +253,7 @@ impl Handle {
         }
     }
 
-    /// Sets the node's standing, unless the membership `member` has been replaced.
+    /// Sets the node's admission state, unless the membership `member` has been replaced.
     pub(crate) fn set_standing(&self, member: &str, standing: Standing) {
         let observed = self.0.observed.borrow();
         if observed.session.as_ref().is_some_and(|session| session.member == member) {

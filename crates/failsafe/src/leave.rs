@@ -4,7 +4,8 @@ use crate::handle::Handle;
 use crate::local::Local;
 use crate::store::{Found, StoreError};
 
-/// The number of attempts to change the roster, which suffices if all nodes stop at once. The stop's deadline also applies.
+/// The number of attempts to change the roster, which suffices if all nodes stop simultaneously. The stop's deadline also
+/// applies.
 const TRIES_MAX: usize = promises::ROSTER_MAX;
 
 /// Stops promising. The node retains its copy of the roster, so that it can promise again if it restarts during an outage. The last

@@ -1,5 +1,5 @@
-//! Failsafe mode: keeps virtual IPs and running attempts alive while ZooKeeper is unavailable. The crate `promises` has the rules,
-//! and ADR 25 the rationale.
+//! Failsafe mode: keeps virtual IPs and running attempts alive while ZooKeeper is unavailable. The crate `promises` has the
+//! rules, and ADR 25 the rationale.
 //!
 //! ```text
 //! Failsafe<Ready> ──start──▶ Failsafe<Running> ──stop──▶ Failsafe<Stopped>
@@ -10,16 +10,16 @@
 //!                                 └─────▶ every node on the roster
 //! ```
 //!
-//! Requests for promises are sent and answered in the tasks of their callers. They never wait for the driver, for ZooKeeper or
-//! for the disk.
+//! Requests for promises are sent and handled in the tasks of their callers. They never wait for the driver, for ZooKeeper or for
+//! the disk.
 //!
-//! **Invariant:** the node promises only while its file tells the next daemon to wait for those promises.
+//! **Invariant:** the node promises only while its file makes the next daemon wait for those promises.
 //!
 //! **Invariant:** the node sponsors another one only after its file lists that node.
 //!
 //! **Invariant:** the roster shows the node as abstaining or withdrawn only while its file has no copy of the roster.
 //!
-//! **Invariant:** a node that learns that its entry or its cluster was replaced deletes its copy, and so neither makes nor uses
+//! **Invariant:** a node that detects that its entry or its cluster was replaced deletes its copy, and so neither makes nor uses
 //! promises.
 
 mod asking;

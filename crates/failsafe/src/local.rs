@@ -152,7 +152,7 @@ impl Local {
     /// Passes the copy of the roster to the ledger and the file. Returns true if it is on disk.
     pub(crate) async fn store(&mut self) -> bool {
         self.may_promise &= self.copy.is_some();
-        // The ledger comes first, so that it demands new nodes and stops promising before the file says so.
+        // Update the ledger first, so that it requires new nodes, or stops promising, before the file records that.
         self.handle.set_copy(self.copy.clone().filter(|_| self.may_promise));
         let settings = &self.handle.options().settings;
         let own = if self.copy.is_some() { settings.fence } else { Duration::ZERO };

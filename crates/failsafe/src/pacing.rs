@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The number of sponsors that admit a new node immediately. The others act only if these fail to.
 const FIRST_SPONSORS: usize = 3;
 
-/// The time between the turns of two further sponsors.
+/// The delay between two consecutive further sponsors.
 const SPONSOR_STAGGER: Duration = Duration::from_millis(250);
 
 /// The times of a node's next read and next write of the roster.
@@ -81,7 +81,8 @@ impl Pacing {
         self.write_at = Some(now + delay);
     }
 
-    /// Ends the wait after a failed write if its time has passed. Returns true if it has just ended, and then permits a read.
+    /// Clears the backoff after a failed write if it has elapsed. Returns true if it has just been cleared, and then permits a
+    /// read.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
         let has_ended = self.write_at.take_if(|at| *at <= now).is_some();
         if has_ended {

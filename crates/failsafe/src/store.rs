@@ -29,7 +29,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Decodes the znode. A corrupt roster counts as empty, so that the nodes enter themselves again.
+    /// Decodes the znode. A corrupt roster counts as empty, so that the nodes register again.
     pub(crate) fn decode(node: Option<&Node>) -> Self {
         let roster = node.map_or_else(|| Ok(Roster::default()), |node| serde_json::from_slice(&node.data));
         let roster = roster.unwrap_or_else(|error| {
@@ -71,7 +71,7 @@ impl Found {
         }
     }
 
-    /// Returns the nodes of this version whose membership has ended. Such a node changes the roster before it takes anything.
+    /// Returns the nodes of this version whose membership has expired. Such a node changes the roster before it takes anything.
     pub(crate) async fn absent(&self, link: &Link, layout: &Layout) -> Result<BTreeSet<NodeId>, StoreError> {
         link.sync(&layout.members()).await?;
         let members: BTreeSet<String> = link.children(&layout.members()).await?.into_iter().collect();
