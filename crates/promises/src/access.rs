@@ -1,4 +1,4 @@
-//! The access of a node's components to failsafe mode.
+//! The interfaces through which a node's components use failsafe mode.
 
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::Ledger;
 /// For each subject of a request, the time until which every node has promised.
 pub type Promises = Vec<Result<Instant, Denial>>;
 
-/// The nodes on the roster.
+/// A source of promises from the nodes on the roster.
 pub trait Promisers: Debug + Send + Sync {
     /// Requests promises from every node. `attempts` must list every attempt that the promises will extend. Returns within two
     /// seconds. Calls may overlap, and may be cancelled.

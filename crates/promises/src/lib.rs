@@ -9,7 +9,7 @@
 //!
 //! **Invariant:** a node never takes what it has promised, and never promises a service that it has claimed.
 //!
-//! **Invariant:** a node promises only to a holder that also asks every node in its copy of the [`Roster`].
+//! **Invariant:** a node promises only if the holder's request also goes to every node in its copy of the [`Roster`].
 //!
 //! **Invariant:** a node takes nothing until it is admitted in its current session.
 //!

@@ -5,21 +5,22 @@ use std::time::Duration;
 use proto::NodeId;
 use proto::failsafe::Peers;
 
-/// The number of nodes on the roster for each heartbeat interval between two renewals.
+/// The interval between renewals grows by one heartbeat interval for every this many nodes on the roster.
 const NODES_PER_HEARTBEAT: usize = 4;
 
-/// The number of renewals within one promise, so that a failed one does not end the attempts.
+/// The minimum number of renewals per promise duration, so that one failed renewal does not terminate the attempts.
 const RENEWALS_MIN: u32 = 4;
 
 /// The longest interval. Nodes report failsafe mode as inactive after 10 s without a request.
 const INTERVAL_MAX: Duration = Duration::from_millis(7_500);
 
-/// A node's schedule of renewals. Every node with attempts asks every other node, so large clusters renew less often and in turns.
+/// A node's schedule of renewals. Every node with attempts sends requests to every other node, so large clusters use longer,
+/// staggered intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// The time between two requests.
     pub interval: Duration,
-    /// The delay of the first request, which keeps the nodes from asking together.
+    /// The delay of the first request, which staggers the requests of the nodes.
     pub offset: Duration,
 }
 

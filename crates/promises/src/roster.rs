@@ -77,7 +77,7 @@ impl Roster {
     /// Adds or updates the caller's own entry, and admits it if that needs no sponsor. `own.is_admitted` is ignored.
     ///
     /// `former` is the caller's previous name, if it [was renamed](crate::Succession::Renamed). `absent` contains the nodes whose
-    /// membership has ended or is an earlier one of the caller's daemon.
+    /// membership has expired or is an earlier one of the caller's daemon.
     #[must_use]
     pub fn register(
         &mut self,
@@ -172,7 +172,7 @@ impl Roster {
         }
     }
 
-    /// Removes a node whose membership has ended, if `witness` is another node and is admitted. The removed node may still be
+    /// Removes a node whose membership has expired, if `witness` is another node and is admitted. The removed node may still be
     /// running.
     pub fn forget(&mut self, witness: &NodeId, node: &NodeId) {
         if witness != node && self.is_admitted(witness) {

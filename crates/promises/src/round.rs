@@ -7,8 +7,9 @@ use proto::failsafe::{Denial, PromiseResponse};
 
 use crate::Promises;
 
-/// Returns until when each of `subjects` subjects is promised. `responses` has one entry for every node on the roster, including
-/// this one, and none of the requests was sent before `sent`. `required` is the length of `responses`, except in tests of a bug.
+/// Returns the expiry of the promise for each of `subjects` subjects. `responses` has one entry for every node on the roster,
+/// including this one, and none of the requests was sent before `sent`. `required` is the length of `responses`, unless a test
+/// injects a bug.
 pub fn conclude(
     sent: Instant,
     subjects: usize,

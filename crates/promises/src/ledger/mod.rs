@@ -102,7 +102,7 @@ pub struct Ledger {
     given_up: BTreeMap<NodeId, Abandoned>,
     /// The end of the unknown promises for attempts, made before a crash or by nodes that are gone.
     assumed_attempts: Instant,
-    /// The same for services. It includes the promises that were made under an older configuration.
+    /// The end of the unknown promises for services, and of those that were made under an older configuration.
     assumed_services: Instant,
     /// The end of all promises, except those of a replaced cluster for attempts.
     admits_at: Instant,
@@ -142,12 +142,12 @@ impl Ledger {
         self.roster.as_ref()
     }
 
-    /// Sets the node's position on the roster.
+    /// Sets the node's admission state.
     pub const fn set_standing(&mut self, standing: Standing) {
         self.standing = standing;
     }
 
-    /// Returns the node's position on the roster.
+    /// Returns the node's admission state.
     pub const fn standing(&self) -> Standing {
         self.standing
     }

@@ -22,8 +22,8 @@ impl Ledger {
         self.respond(request, true, now)
     }
 
-    /// Returns until when this node may run its attempts, if it [is alone](Self::is_alone). Unlike a promise from other nodes,
-    /// this also applies to attempts whose deadline has passed.
+    /// Returns the new deadline of this node's attempts, if the node [is alone](Self::is_alone). Unlike a promise from other
+    /// nodes, this also applies to attempts whose deadline has passed.
     pub fn renew_alone(&mut self, now: Instant) -> Option<Instant> {
         let own = Key::Attempts(self.settings.node.clone());
         self.is_alone().then(|| now + self.bind(own, now))

@@ -50,12 +50,13 @@ impl Ledger {
         self.claims.insert(service.clone(), Claim { term: Some(term), is_superseded: false });
     }
 
-    /// Ends a claim. The addresses must be gone, and the node must not add them again without a new claim.
+    /// Releases a claim. The addresses must have been removed, and the node must not add them again without a new claim.
     pub fn unclaim(&mut self, service: &ServiceName) {
         self.claims.remove(service);
     }
 
-    /// Returns true if a node with a later term has asked for a service that this node claims. This node must then give it up.
+    /// Returns true if a node with a later term has requested a promise for a service that this node claims. This node must then
+    /// release the service.
     pub fn is_superseded(&self, service: &ServiceName) -> bool {
         self.claims.get(service).is_some_and(|claim| claim.is_superseded)
     }
@@ -107,7 +108,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that this node, as the leader, has told a holder which of its attempts must stop.
+    /// Records that this node, as the leader, has sent a holder the list of attempts that it must stop.
     pub fn reconciled(&mut self, holder: &NodeId) {
         self.given_up.remove(holder);
     }
