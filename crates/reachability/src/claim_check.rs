@@ -16,7 +16,7 @@ pub struct ClaimCheck {
     /// Epoch of the newest known leader, and the time at which this node first saw it.
     term: Option<(u64, Instant)>,
     has_leader: bool,
-    /// Time from which the pause before the next probe counts. `None` if no further probe is needed.
+    /// Start of the pause before the next probe. `None` if no further probe is needed.
     idle_since: Option<Instant>,
     is_pending: bool,
     fails: bool,
@@ -28,7 +28,7 @@ impl ClaimCheck {
         Self { unit, term: None, has_leader: false, idle_since: None, is_pending: false, fails: false }
     }
 
-    /// Updates the epoch of the present leader, if there is one.
+    /// Updates the epoch of the current leader, if there is one.
     pub fn observe(&mut self, leader: Option<u64>, now: Instant) {
         self.has_leader = leader.is_some();
         let Some(epoch) = leader else { return };

@@ -1,4 +1,4 @@
-//! The recent probes of one target, and the two verdicts that follow from them.
+//! The recent probes of one target, which determine whether it is failing or proven reachable.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::{FAILS_AFTER, PROVEN_AFTER};
 /// Number of probes that are retained. After a failure, this many have to succeed before the target is proven again.
 const RETAINED: usize = 10;
 
-/// Number of consecutive unsuccessful probes without which a target does not fail, however long they took.
+/// Minimum number of consecutive unsuccessful probes before a target counts as failing, regardless of their duration.
 const FAILURES_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,8 @@ impl History {
         fails.then(|| (span, self.error.as_deref().unwrap_or("no response")))
     }
 
-    /// Returns whether enough probes have succeeded, and no retained one has failed, was overtaken, or is slow.
+    /// Returns whether enough probes have succeeded, and no retained probe has failed, is slow, or is still pending after a later
+    /// one has succeeded.
     pub(crate) fn is_proven(&self, unit: Duration, now: Instant) -> bool {
         let succeeded = self.probes.iter().take_while(|(_, outcome)| *outcome == Outcome::Succeeded).count();
         let recent = |(at, outcome): &(Instant, Outcome)| {

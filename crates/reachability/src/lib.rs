@@ -1,5 +1,5 @@
-//! Decides which members a node probes, and what it reports about its connections. Does no IO: the node runs the probes and passes
-//! in their results and the time.
+//! Decides which members a node probes, and what it reports about its connections. Does no I/O: the node runs the probes and
+//! passes in their results and the time.
 //!
 //! ```text
 //!  leader      probes always ──► impaired for 5 units ──► report ──┐
@@ -7,9 +7,9 @@
 //!  candidate   idle ──► probes while the leader has a report ──► report ──► the leader's election compares
 //! ```
 //!
-//! **Invariant:** doubt favours the present leader. A leader misses a target only after every probe has failed for
-//! 5 units. A candidate reaches a target only after 3 consecutive successes, or 10 if it has seen a failure. So a target that works
-//! intermittently, or fails for both nodes, makes no candidate look better.
+//! **Invariant:** inconclusive results favor the current leader. A leader counts a target as unreachable only after every probe
+//! has failed for 5 units. A candidate counts it as reachable only after 3 consecutive successes, or 10 after a failure. A target
+//! that works intermittently, or fails for both nodes, therefore gives no candidate an advantage.
 //!
 //! **Invariant:** an impaired node continues to probe and to report until it has recovered, so it is not elected again meanwhile.
 
@@ -31,13 +31,14 @@ use crate::history::History;
 /// Units without a successful probe, or without a commit, after which a leader is impaired.
 pub const FAILS_AFTER: u32 = 5;
 
-/// Consecutive successful probes, one unit apart, after which a candidate reaches a target.
+/// Consecutive successful probes, one unit apart, after which a candidate counts a target as reachable.
 const PROVEN_AFTER: u32 = 3;
 
 /// Units between two probes of a target that works.
 const ROUTINE: u32 = 2;
 
-/// Units for which a candidate continues to probe after the leader has recovered, so that it remembers intermittent failures.
+/// Units for which a candidate continues to probe after the leader has recovered, so that it retains evidence of intermittent
+/// failures.
 const LINGER: u32 = 30;
 
 /// Upper bound on the routine probes per unit. In a large cluster, each member is therefore probed less often.
@@ -46,13 +47,13 @@ const ROUTINE_RATE_MAX: u32 = 8;
 /// Upper bound on all probes of members per unit. Each costs two handshakes, so slow members must not multiply them.
 const RATE_MAX: u32 = 32;
 
-/// The same while this node is starved of CPU time. Its probes then time out for its own reasons, and add to its load.
+/// Replaces `RATE_MAX` while this node is starved of CPU time. Its probes then time out for local reasons, and add to its load.
 const STARVED_RATE_MAX: u32 = 4;
 
 /// Upper bounds on pending routine probes, and on pending retries. They are separate, so that neither kind can starve the other.
 const PENDING_MAX: [usize; 2] = [64, 128];
 
-/// Returns the unit of all intervals. A handover takes about 13 units, and must end before tasks reach their fence.
+/// Returns the unit of all intervals. A handover takes about 13 units, and must complete before tasks reach their fence.
 pub fn unit(fence_after: Duration) -> Duration {
     (fence_after / 30).clamp(Duration::from_millis(500), Duration::from_secs(1))
 }
@@ -75,15 +76,15 @@ pub struct Probe {
     is_retry: bool,
 }
 
-/// This node's part in the election.
+/// This node's role in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The node leads.
+    /// The node is the leader.
     Leader {
         /// Time for which its task log has had outstanding changes without committing any, or its dispatcher has been unresponsive.
         uncommitted_for: Duration,
     },
-    /// The node may lead.
+    /// The node is eligible to lead.
     Candidate {
         /// The [round](Reach::round) of the leader's report, while the leader is impaired.
         asked: Option<u64>,
@@ -102,13 +103,14 @@ pub struct Monitor {
     pending: [usize; 2],
     starts: TokenBucket,
     is_starved: bool,
-    /// Time until which this node does not linger, because starvation instead of an intermittent fault has caused the failures.
+    /// Time until which this node stops probing without the `LINGER` delay, because starvation caused the failures, not an
+    /// intermittent fault.
     linger_from: Instant,
     /// Round of the last report of a leader.
     round: u64,
-    /// Start of the measurement, and the time at which it ends unless it is still needed. `None` while the node is idle.
+    /// Start of the measurement, and the time at which it stops unless it is still needed. `None` while the node is idle.
     active: Option<(Instant, Instant)>,
-    /// Start of the present connection to ZooKeeper. `None` while the node is disconnected.
+    /// Start of the current connection to ZooKeeper. `None` while the node is disconnected.
     connected_since: Option<Instant>,
 }
 
@@ -178,7 +180,7 @@ impl Monitor {
         }
     }
 
-    /// Returns whether the node probes at present.
+    /// Returns whether the node is currently probing.
     pub fn is_active(&self) -> bool {
         self.active.is_some()
     }
@@ -202,7 +204,7 @@ impl Monitor {
         let (unit, routine, sampling, leads) = (self.unit, self.routine(), self.is_sampling(), self.leads());
         let mut probes = Vec::new();
         let mut targets: Vec<_> = self.targets.iter_mut().collect();
-        // If the rate does not suffice, the members take turns.
+        // If the rate limit does not allow all probes, the least recently probed members go first.
         targets.sort_by_key(|(_, history)| history.last_start());
         for (target, history) in targets {
             let after = |span| history.last_start().is_none_or(|last| last + span <= now);
@@ -218,7 +220,8 @@ impl Monitor {
                 Target::Member(sequence)
                     if sampling && (history.is_doubted() || !suspects.contains(sequence)) =>
                 {
-                    // Each member has its own phase, so that a fault of this node shows at once and not after a whole round.
+                    // Each member has its own phase, so that a fault of this node is detected immediately and not after a whole
+                    // round.
                     let phase = (unit / ROUTINE_RATE_MAX).as_nanos() * u128::from(*sequence);
                     let turn = |at: Instant| (u128::from(at.as_nanos()) + phase) / routine.as_nanos().max(1);
                     history.last_start().is_none_or(|last| turn(last) < turn(now))
@@ -264,7 +267,7 @@ impl Monitor {
         }
         let mut missed = DefaultHasher::new();
         self.failures(now).for_each(|(target, ..)| target.hash(&mut missed));
-        // In a small cluster, no result is older than the failure that the leader has to wait for.
+        // In a small cluster, probes are so frequent that no result predates the failure that the leader reports.
         if self.is_sampling() { missed.finish() } else { 0 }
     }
 
@@ -295,7 +298,7 @@ impl Monitor {
                 }
                 report.is_impaired().then_some(report)
             }
-            // A candidate that has only begun to probe would look impaired.
+            // A candidate that has just started probing would appear impaired.
             Role::Candidate { .. } if report.is_impaired() => {
                 (now.since(since) >= self.unit * PROVEN_AFTER).then_some(report)
             }

@@ -22,7 +22,7 @@ impl Bench {
         Self { monitor: Monitor::new(UNIT), now, members, connected_since, lost: Vec::new(), started: 0 }
     }
 
-    /// Runs for some seconds in which `responds` decides about each probe. Returns the report after each second.
+    /// Runs for `seconds`, during which `responds` determines each probe's result. Returns the report after each second.
     fn run(
         &mut self,
         role: Role,
