@@ -1,11 +1,11 @@
 //! Adoption: continues attempts that a previous daemon of this node left running.
 //!
 //! A shim outlives its daemon. It is adopted if it is the process that its record names, the machine has not restarted since, and
-//! it answers with the deadline of its process tree. An adopted attempt is supervised like any other, with three differences:
+//! it responds with the deadline of its process tree. An adopted attempt is supervised like any other, with three differences:
 //!
-//! - Its end is observed through a pidfd, since its shim is not a child of this daemon.
-//! - It keeps the deadline that it had, until a leader's response or a promise extends it. Every heartbeat lists it.
-//! - If that deadline approaches first, the attempt is ended by its shim and by this daemon, whichever comes first.
+//! - Its exit is observed through a pidfd, since its shim is not a child of this daemon.
+//! - It retains its previous deadline, until a leader's response or a promise extends it. Every heartbeat lists it.
+//! - If that deadline approaches first, the attempt is terminated by its shim or by this daemon, whichever acts first.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -29,7 +29,7 @@ use crate::service::Reports;
 use crate::shim::wire::ProcessId;
 use crate::workspaces::WorkspaceDir;
 
-/// Interval at which the daemon checks whether an adopted shim has ended, on kernels without pidfds.
+/// Interval at which the daemon checks whether an adopted shim has exited, on kernels without pidfds.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An attempt that an earlier daemon started, and that this daemon supervises from now on.
@@ -48,23 +48,23 @@ pub(crate) struct Adopted {
     pub(crate) workspace: Option<WorkspaceDir>,
 }
 
-/// The shim process, which supervises the processes of one attempt. This daemon or an earlier one has started it.
+/// The shim process, which supervises the processes of one attempt. It was started by this daemon or an earlier one.
 #[derive(Debug)]
 pub(crate) enum Shim {
     /// The shim is a child of this daemon.
     Child(Child),
-    /// The shim is a child of the daemon's fork server, which reports its end.
+    /// The shim is a child of the daemon's fork server, which reports its exit.
     Forked(Forked),
     /// The shim was adopted. The descriptor is its pidfd, where the kernel supports it.
     Adopted(ProcessId, Option<AsyncFd<OwnedFd>>),
 }
 
-/// What the daemon knows about the end of a shim.
+/// The available information about a shim's exit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownExit {
     /// Exit status of the shim; unknown if it was adopted.
     pub(crate) status: Option<ExitStatus>,
-    /// The reason why there was no shim.
+    /// The reason why the shim could not be started.
     pub(crate) refused: Option<Fault>,
 }
 
@@ -75,7 +75,7 @@ impl Shim {
         Self::Adopted(id, pinned.and_then(|pinned| AsyncFd::new(pinned).ok()))
     }
 
-    /// Waits until the shim has ended. Cancel safe; must not be called again afterwards.
+    /// Waits until the shim has exited. Cancel safe; must not be called again afterwards.
     pub(crate) async fn ended(&mut self) -> KnownExit {
         loop {
             match self {
@@ -103,7 +103,7 @@ impl Shim {
     }
 }
 
-/// Supervises an adopted attempt until its whole process tree is gone.
+/// Supervises an adopted attempt until its whole process tree has exited.
 pub(crate) async fn run(
     shims: Arc<Shims>,
     adopted: Adopted,
@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_of_a_process_that_is_no_child_is_seen() {
-        // With and without the kernel's help.
+        // With and without a pidfd.
         for pinned in [true, false] {
             let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
             let id = proc::identify(child.id().cast_signed()).unwrap().unwrap();

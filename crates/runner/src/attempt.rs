@@ -1,4 +1,4 @@
-//! Requests to end an attempt, and its result, for both kinds of work: process trees ([`process`](crate::process)) and futures
+//! Termination requests and results of attempts, for both kinds of work: process trees ([`process`](crate::process)) and futures
 //! inside the daemon ([`in_process`](crate::in_process)).
 
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::fault::Fault;
 /// frame.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// A request to end an attempt.
+/// A request to terminate an attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct EndRequest {
-    /// The end to report for the attempt.
+    /// The result to report for the attempt.
     pub(crate) end: AttemptEnd,
     /// Time between SIGTERM and SIGKILL.
     pub(crate) grace: Duration,
@@ -28,8 +28,8 @@ pub(crate) struct EndRequest {
 }
 
 impl EndRequest {
-    /// Merges a later request into this one. The first reason counts, and the end can only come earlier. Returns true if anything
-    /// has changed.
+    /// Merges a later request into this one. The first reason is retained, and the deadline can only move earlier. Returns true
+    /// if anything has changed.
     pub(crate) fn merge(&mut self, later: &Self) -> bool {
         let is_earlier = later.hard_at < self.hard_at;
         if is_earlier {
@@ -40,7 +40,7 @@ impl EndRequest {
     }
 }
 
-/// What the runner's owner loop tells the task that supervises one attempt.
+/// The channels from the runner's owner loop to the task that supervises one attempt.
 #[derive(Debug)]
 pub(crate) struct Control {
     /// The attempt's deadline; none once it has lapsed.
@@ -50,22 +50,22 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Waits for the request to end the attempt. Cancel safe.
+    /// Waits for a termination request. Cancel safe.
     pub(crate) async fn ended(&mut self) -> EndRequest {
         match self.end.wait_for(Option::is_some).await.map(|request| request.clone()) {
             Ok(Some(request)) => request,
-            // The owner loop is gone and aborts its attempts, so no request will come.
+            // The owner loop has exited and aborts its attempts, so no request will arrive.
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
-    /// Returns the present request to end the attempt, if there is one.
+    /// Returns the current termination request, if any.
     pub(crate) fn request(&self) -> Option<EndRequest> {
         self.end.borrow().clone()
     }
 
-    /// Checks right before the start that the attempt may still run. Returns the attempt's deadline, or else the end to report
-    /// for the attempt, which can have lapsed since the start was accepted.
+    /// Checks immediately before the start that the attempt may still run; it can have lapsed since the start was accepted.
+    /// Returns the attempt's deadline, or else the result to report.
     pub(crate) fn check_start(&mut self) -> Result<Permit, AttemptEnd> {
         let permit = *self.permit.borrow_and_update();
         if let Some(request) = self.request() {
@@ -82,7 +82,7 @@ impl Control {
     }
 }
 
-/// Result of an ended attempt.
+/// Result of a finished attempt.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
@@ -97,7 +97,7 @@ pub(crate) struct Ended {
 pub(crate) enum NodeProblem {
     /// A failure that prevents the node from running tasks.
     Fault(Fault),
-    /// A failure that did not end the attempt. A check must find out whether the node can still run other attempts.
+    /// A failure that did not terminate the attempt. A check must determine whether the node can still run other attempts.
     Suspicion,
     /// The node cannot run commands as this user. Commands of other users are not affected.
     NoUser(String),
@@ -116,7 +116,7 @@ impl Ended {
     }
 
     /// Creates the result of an attempt whose work never started. Such an attempt does not count against the task's retries,
-    /// unless the task was cancelled or caused the failure itself.
+    /// unless the task was canceled or caused the failure itself.
     pub(crate) fn never_started(attempt: AttemptId, end: AttemptEnd, clock: &SharedClock) -> Self {
         let mut ended = Self::in_memory(attempt, end, None, clock);
         ended.outcome.node_failed = matches!(ended.outcome.end, AttemptEnd::Lost { .. });

@@ -8,10 +8,10 @@ use std::time::Duration;
 use nix::errno::Errno;
 use tokio::{task, time};
 
-/// Upper bound on waiting for a new thread when an attempt starts. A machine that has threads left needs far less.
+/// Upper bound on waiting for a new thread when an attempt starts. Far less suffices unless threads are exhausted.
 const THREAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Runs short work on the disk or on processes on a blocking thread. The future must be awaited to its end, because dropping it
+/// Runs a short disk or process operation on a blocking thread. The future must be awaited to completion, because dropping it
 /// does not stop the work.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -1,6 +1,6 @@
-//! The boot: takes the runner's directory over and cleans up after an earlier daemon that may have crashed.
+//! Runner startup: takes over the runner's directory and cleans up after an earlier daemon that may have crashed.
 //!
-//! A cancelled boot still awaits the step that it is in, so that nothing continues in the background after the failure.
+//! A canceled boot still awaits its current step, so that nothing continues in the background after the failure.
 
 use std::fs;
 use std::io;
@@ -34,17 +34,17 @@ use crate::shim::wire::Order;
 use crate::store::{self, OpenError, Store};
 use crate::workspaces::Workspaces;
 
-/// Time that the shims get to end their process trees themselves, before the daemon kills the processes.
+/// Time that the shims get to terminate their process trees, before the daemon kills the processes.
 const SHIM_GRACE: Duration = Duration::from_millis(500);
-/// Upper bound on waiting for a shim that is asked for the deadline of its processes. Ample even on a busy machine.
+/// Timeout for querying a shim for the deadline of its processes. Ample even on a busy machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Upper bound on waiting for another process to release the directory's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Interval at which a boot tries again to lock the directory, and looks again for processes that it has killed.
+/// Interval at which a boot retries the directory lock and checks whether killed processes have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The most that one search for killed processes counts toward their deadline. A longer one means that this daemon is slow, and
-/// says nothing about the processes.
+/// The maximum time that one scan for killed processes counts toward their deadline. A longer scan indicates that this daemon is
+/// slow, not that the processes are stuck.
 const SEARCH_COUNTED_MAX: Duration = Duration::from_millis(100);
 
 /// Result of a boot: the clean directory and the state read from it.
@@ -55,7 +55,7 @@ pub(crate) struct BootState {
     /// Running attempts of an earlier daemon that this daemon continues.
     pub(crate) adopted: Vec<Adopted>,
     pub(crate) ledger: Ledger,
-    /// The output that waits for the archive, if there is one.
+    /// The output that is queued for the archive, if an archive is configured.
     pub(crate) outbox: Option<Arc<Outbox>>,
     /// Attempts whose tasks were purged, and whose output the earlier daemon kept for the archive.
     pub(crate) purged: Vec<AttemptId>,
@@ -68,7 +68,7 @@ pub(crate) struct BootState {
     pub(crate) machine_boot: Option<Boot>,
 }
 
-/// Takes over the runner's directory, and ends or adopts the attempts that an earlier daemon left running.
+/// Takes over the runner's directory, and terminates or adopts the attempts that an earlier daemon left running.
 pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Result<BootState, BootFailure> {
     options.check()?;
     let check_cancelled = || if cancel.is_cancelled() { Err(BootFailure::Cancelled) } else { Ok(()) };
@@ -172,7 +172,7 @@ pub(crate) async fn prepare(options: &Options, cancel: &CancellationToken) -> Re
     unarchived.into_iter().for_each(|attempt| ledger.await_archive(attempt));
     let (groups, limits) = if options.control_groups {
         let dir = options.data_dir.clone();
-        // The order matters: `Limits::find` can move processes out of the group that `Parent::find` looks at.
+        // The order matters: `Limits::find` can move processes out of the group that `Parent::find` inspects.
         let found = blocking(move || Ok((Parent::find(&dir), Limits::find(&dir))));
         found.await.unwrap_or_else(|error| (Err(error.to_string()), Limits::none(&error.to_string())))
     } else {
@@ -225,7 +225,7 @@ fn begin(store: &Store, machine_id: &str, incarnation: Incarnation) -> io::Resul
         }
         Workspaces::discard_all(store)?;
     }
-    // Durable before anything runs: the next daemon must know whose leftovers it ends.
+    // Persist this before anything runs: the next daemon must know which incarnation left the processes that it terminates.
     store::write_durably(&store.incarnations(), &incarnations)?;
     Ok(incarnations)
 }
@@ -262,8 +262,8 @@ fn scan(store: &Store) -> io::Result<Scanned> {
     Ok(found)
 }
 
-/// Adopts every attempt in `leftovers` whose shim answers, and removes it from the list. Asks all shims at once, so that a silent
-/// shim does not delay the boot for long.
+/// Adopts every attempt in `leftovers` whose shim responds, and removes it from the list. Queries all shims concurrently, so that
+/// an unresponsive shim does not delay the boot for long.
 async fn adopt(store: &Store, leftovers: &mut Vec<Leftover>) -> Vec<Adopted> {
     let asked = std::mem::take(leftovers).into_iter().map(|leftover| {
         let store = store.clone();
@@ -290,7 +290,7 @@ async fn adopt(store: &Store, leftovers: &mut Vec<Leftover>) -> Vec<Adopted> {
     adopted
 }
 
-/// Ends the processes of the attempts in `leftovers`, and returns when all of them are gone.
+/// Terminates the processes of the attempts in `leftovers`, and returns when all of them have exited.
 async fn end(
     store: &Store,
     leftovers: &[Leftover],
@@ -331,7 +331,7 @@ async fn end(
                     let pids = left.iter().take(10).map(|id| id.pid).collect();
                     BootFailure::Leftovers { count: left.len(), pids, after: within }
                 }
-                // If `/proc` cannot be read, the processes cannot be declared gone.
+                // If `/proc` cannot be read, there is no proof that the processes have exited.
                 Err(source) => BootFailure::Disk {
                     what: "find the previous daemon's processes",
                     dir: "/proc".into(),
@@ -351,7 +351,7 @@ fn conclude(store: &Store, leftover: &Leftover, now_ms: u64) -> io::Result<Outco
     let (attempt, path) = (leftover.attempt, leftover.dir.join(store::EXIT));
     let outcome = lost(attempt, now_ms);
     if !leftover.is_intact {
-        // The removal reports what remains.
+        // The removal itself reports any files that remain.
         let _ = store.forget(attempt);
         return Ok(outcome);
     }

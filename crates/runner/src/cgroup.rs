@@ -1,11 +1,11 @@
-//! Control groups (version 2): each attempt gets a group of its own below the daemon's.
+//! Control groups (version 2): each attempt gets its own group below the daemon's.
 //!
-//! All descendants of a process are in its group and stay there, also those that start sessions, lose their parent or clear their
-//! environment. The kernel can kill a whole group at once, however fast it forks, and reports when it is empty. Source: the
-//! kernel's `Documentation/admin-guide/cgroup-v2.rst`, on `cgroup.procs`, `cgroup.events` and `cgroup.kill` (Linux 5.14).
+//! All descendants of a process stay in its group, even if they start sessions, lose their parent or clear their environment. The
+//! kernel can kill a whole group atomically, however fast it forks, and reports when it is empty. Source: the kernel's
+//! `Documentation/admin-guide/cgroup-v2.rst`, on `cgroup.procs`, `cgroup.events` and `cgroup.kill` (Linux 5.14).
 //!
 //! A process can leave its group only if it may move processes between groups: if it is root, or runs as the user to whom the
-//! daemon's group is delegated. Because of these, a shim searches for its descendants as well.
+//! daemon's group is delegated. To cover these cases, a shim also searches for its descendants.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// Name prefix of the groups that taskd creates. Groups with other names are never killed or removed.
 const PREFIX: &str = "taskd-";
 
-/// Period in which a limit on processor time applies, in microseconds: the kernel's default.
+/// Period of the CPU time limit, in microseconds: the kernel's default.
 const CPU_PERIOD_US: u64 = 100_000;
 
 /// The parent group in which the attempts' groups are created.
@@ -32,7 +32,7 @@ impl Parent {
     /// after `dir`, since one process can have several runners. Blocking.
     ///
     /// # Errors
-    /// Returns the reason in words if the group cannot be used, mostly because it is not delegated to the daemon's user.
+    /// Returns a message if the group cannot be used, usually because it is not delegated to the daemon's user.
     pub(crate) fn find(dir: &Path) -> Result<Self, String> {
         Self::at(own()?, dir)
     }
@@ -126,7 +126,7 @@ impl Group {
         self.check()?;
         let TaskLimits { memory_bytes, cpu_percent, processes } = *limits;
         if let Some(bytes) = memory_bytes {
-            // Out of memory, the kernel kills the whole group: a task that has lost one of its processes rarely works on.
+            // On OOM, kill the whole group: a task rarely continues to work after losing one of its processes.
             write(&self.0.join("memory.oom.group"), "1")?;
             write(&self.0.join("memory.max"), &bytes.to_string())?;
         }
@@ -147,7 +147,7 @@ impl Group {
             let line = events.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line.and_then(|count| count.parse().ok()).unwrap_or(0_u64)
         };
-        // A shortage of the whole machine only increases `oom_kill`.
+        // A machine-wide memory shortage increments only `oom_kill`.
         count("oom") > 0 && count("oom_kill") > 0
     }
 
@@ -168,7 +168,7 @@ impl Group {
         write(&parent.join("cgroup.procs"), "0")
     }
 
-    /// Kills all processes of the group at once, including those that are being forked. Does nothing if the group does not exist.
+    /// Kills all processes of the group atomically, including those being forked. Does nothing if the group does not exist.
     pub(crate) fn kill(&self) -> io::Result<()> {
         self.check()?;
         or_if_absent(write(&self.0.join("cgroup.kill"), "1"), ())
@@ -221,7 +221,7 @@ impl Group {
         Ok(all)
     }
 
-    /// Checks that the path names a group of taskd's. The path is read from a file, and writing to the group can kill processes.
+    /// Checks that the path names a taskd group. The path is read from a file, and writing to the group can kill processes.
     fn check(&self) -> io::Result<()> {
         let name = self.0.file_name().and_then(|name| name.to_str());
         if name.is_some_and(|name| name.starts_with(PREFIX)) {
@@ -268,7 +268,7 @@ mod tests {
             ),
             ("0::/\n", both, "/sys/fs/cgroup/unified"),
             ("0::/a/b\n", "1 1 0:1 /a /mnt rw - cgroup2 none rw\n", "/mnt/b"),
-            // Of another branch than what is mounted, of version 1 alone, and at a place that nobody would choose.
+            // Not found: a group outside the mounted subtree, cgroup v1 only, and a mount point with an escaped character.
             ("0::/b\n", "1 1 0:1 /a /mnt rw - cgroup2 none rw\n", ""),
             ("4:memory:/x\n", both, ""),
             ("0::/\n", "33 30 0:28 / /sys/fs/cgroup/memory rw - cgroup cgroup rw\n", ""),
@@ -333,7 +333,7 @@ mod tests {
         group.create().unwrap();
         group.create().unwrap();
         let procs = group.0.join("cgroup.procs");
-        // One that makes a group of its own below, and hides.
+        // The process starts a detached child in a nested group.
         let script = format!(
             "echo $$ > {procs}; mkdir {below}; (echo 0 > {below}/cgroup.procs; exec setsid env -i sleep 1000) & exec sleep 1000",
             procs = procs.display(),

@@ -1,4 +1,4 @@
-//! The node check: performs the steps of an attempt's start, to find out whether this node can run tasks.
+//! The node health check: performs the steps of an attempt's start, to determine whether this node can run tasks.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -26,13 +26,13 @@ const ROOM_BYTES: usize = 32 * 1024;
 const ROOM_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Number of free inodes that a check requires: those of one attempt.
 const ROOM_FILES: u64 = 8;
-/// Upper bound on the run time of the shim that a check starts. It gets no task, so it should end at once.
+/// Upper bound on the run time of the shim that a check starts. The shim gets no task, so it should exit immediately.
 const SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns true if a start would certainly fail: the disk is full, or the directory or the shim's program is missing. Writes
+/// Returns true if a start would certainly fail: the disk is full, or the directory or the shim binary is missing. Writes
 /// nothing, so that it can run often on an idle node. Blocks for as long as the file system accepts no changes.
 pub(crate) fn looks_unfit(shims: &Shims, slots: u32, processes: bool) -> bool {
-    // No such file exists, but the kernel waits for write access before it finds that out.
+    // The file does not exist, but the kernel waits for write access to the file system before it looks up the name.
     let _ = fs::remove_file(shims.store.root().join("absent"));
     let lacks_room =
         statvfs(shims.store.attempts()).map_or(true, |disk| is_short(&disk, disk.f_bavail, slots));
@@ -46,7 +46,7 @@ fn is_short(disk: &StatVfs, free_blocks: u64, slots: u32) -> bool {
         || (disk.f_files > 0 && disk.f_ffree < ROOM_FILES)
 }
 
-/// Checks that this node can run commands as the user for those that name nobody. Blocking.
+/// Checks that this node can run commands as the default user. Blocking.
 fn general_user(shims: &Shims) -> Result<(), Fault> {
     let Some(user) = &shims.user else { return Ok(()) };
     users::to_become(user).map(drop).map_err(|error| users::no_general(user, &error))

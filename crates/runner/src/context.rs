@@ -1,10 +1,10 @@
 //! The context of a command that belongs to a run or a schedule: its variables, and the files for its inputs and its result.
 //!
-//! The daemon creates the inputs, and the shim reads the result once the process tree is gone. The result is part of the recorded
-//! outcome, so it is as durable as the exit code.
+//! The daemon creates the inputs, and the shim reads the result once the process tree has exited. The result is part of the
+//! recorded outcome, so it is as durable as the exit code.
 //!
 //! **Invariant** the files are in a directory that only the task's user can enter. The task can put anything into that directory,
-//! but a task that runs as another user than the daemon cannot replace the directory itself.
+//! but a task that runs as a different user than the daemon cannot replace the directory itself.
 
 mod result;
 
@@ -78,7 +78,7 @@ pub(crate) struct ContextFiles {
     pub(crate) workspace: Option<WorkspaceDir>,
 }
 
-/// The directories of a context, opened with the daemon's rights. The task's user may not be able to reach them by their paths.
+/// The directories of a context, opened with the daemon's privileges. The task's user may be unable to reach them by path.
 #[derive(Debug)]
 pub(crate) struct Opened {
     dir: Option<File>,

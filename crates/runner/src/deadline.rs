@@ -11,10 +11,10 @@ use std::time::Duration;
 use clock::Instant;
 use tokio::sync::watch;
 
-/// The deadline as the attempt's work and its shim receive it.
+/// The deadline as it is sent to the attempt's work and its shim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permit {
-    /// The time by which the attempt must be gone.
+    /// The time by which the attempt must have stopped.
     pub(crate) until: Instant,
     /// True if no other node can take over, so that [suspended](crate::suspend) time does not count.
     pub(crate) is_alone: bool,
@@ -25,7 +25,7 @@ enum Stage {
     Extendable,
     /// The attempt keeps its deadline, because a leader may rely on it.
     Fenced,
-    /// The attempt is being terminated, so that it is gone by its deadline.
+    /// The attempt is being terminated, so that it stops by its deadline.
     Lapsed,
     Overrun,
 }
@@ -35,7 +35,7 @@ enum Stage {
 pub(crate) struct Deadline {
     permit: Permit,
     tolerance: Duration,
-    /// The end of the latest promise, or the default if there was none.
+    /// The expiry of the latest promise, or the default if there was none.
     promised: Instant,
     /// The time that terminating the attempt can take.
     margin: Duration,
@@ -87,7 +87,7 @@ impl Deadline {
         }
     }
 
-    /// Returns true, once, if the attempt must be terminated now to be gone by its deadline.
+    /// Returns true, once, if the attempt must be terminated now to stop by its deadline.
     pub(crate) fn lapse(&mut self, now: Instant) -> bool {
         let is_due = matches!(self.stage, Stage::Extendable | Stage::Fenced) && self.is_due(now);
         if is_due {

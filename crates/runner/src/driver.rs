@@ -1,7 +1,7 @@
-//! The runner's owner loop: handles one closed [`Event`] at a time, and alone changes the runner's state.
+//! The runner's owner loop: handles one [`Event`] at a time, and is the only writer of the runner's state.
 //!
-//! The loop awaits nothing but the next event. Slow work, such as a call to the leader, disk access or an attempt, runs as a task
-//! in one of its two sets, and reports its result as an event.
+//! The loop awaits only the next event. Slow work, such as a call to the leader, disk access or an attempt, runs as a task in one
+//! of its two sets, and reports its result as an event.
 
 mod adoption;
 mod calls;
@@ -62,22 +62,22 @@ use crate::workspaces::{Swept, WorkspaceDir};
 
 /// Upper bound on the shims that are started at the same time, because each start blocks a thread.
 const STARTING_MAX: usize = 8;
-/// Time that a shim gets, beyond the grace period, to end its processes before the daemon kills them itself.
+/// Time that a shim gets, beyond the grace period, to terminate its processes before the daemon kills them.
 const SHIM_SLACK: Duration = Duration::from_secs(1);
 
-/// What the runner's owner loop does with new and running attempts, set by the runner's phase.
+/// The owner loop's policy for new and running attempts, set by the runner's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Running,
     Draining,
-    /// The runner stops. With `leave`, the processes of attempts continue without the daemon.
+    /// The runner is stopping. With `leave`, the processes of attempts continue without the daemon.
     Stopping {
         deadline: time::Instant,
         leave: bool,
     },
 }
 
-/// Everything that the loop reacts to.
+/// An input of the owner loop.
 #[derive(Debug)]
 enum Event {
     Request(Request),
@@ -96,16 +96,16 @@ enum Job {
     Begun(Begun),
     Heartbeat {
         sent: Instant,
-        /// True if the heartbeat asked the leader to let attempts run longer, because the daemon is about to stop.
+        /// True if the heartbeat requested a longer deadline for attempts, because the daemon is about to stop.
         leaving: bool,
-        /// True if the heartbeat was this daemon's farewell.
+        /// True if the heartbeat carried this daemon's shutdown report.
         parting: bool,
         result: Result<HeartbeatReply, LinkError>,
     },
     Promises {
         /// The attempts that were running when the request was sent.
         attempts: Vec<AttemptId>,
-        /// The end of the promises, or the reason for a denial.
+        /// The expiry of the promises, or the reason for a denial.
         result: Result<Instant, String>,
     },
     OutcomesReported {
@@ -113,7 +113,7 @@ enum Job {
         result: Result<Vec<AttemptId>, LinkError>,
     },
     LeaderChanged,
-    /// Refused attempts that were recorded on disk; empty if the disk write failed.
+    /// Rejected attempts that were recorded on disk; empty if the disk write failed.
     Refused {
         attempts: Vec<AttemptId>,
     },
@@ -127,9 +127,9 @@ enum Job {
     Inspected(bool),
     /// Result of a check that performed the steps of a real start.
     Checked(Result<(), Fault>),
-    /// Configured users that the machine does not know.
+    /// Configured users that do not exist on this machine.
     UsersLookedUp(BTreeSet<String>),
-    /// The files in the directory of secrets.
+    /// The files in the secrets directory.
     SecretsLookedUp(Listed),
     WorkspacesSwept(Swept),
 }
@@ -145,13 +145,13 @@ struct LiveAttempt {
     denial: Option<Arc<str>>,
     /// Time between SIGTERM and SIGKILL, unless the fence expires first.
     stop_grace: Duration,
-    /// True if the work runs inside the daemon, and so ends with it.
+    /// True if the work runs inside the daemon, and therefore cannot outlive it.
     in_process: bool,
     /// True for a hook, and for an adopted attempt, whose task is not known.
     may_be_hook: bool,
     /// The attempt's progress reports and checkpoints.
     reports: Reports,
-    /// The leader that has received reports of this attempt, by its token, and the number of reports that it has received.
+    /// The token of the leader that has received this attempt's reports, and the number of reports that it has received.
     sent_reports: Option<(FencingToken, u64)>,
     workspace: Option<WorkspaceDir>,
 }
@@ -164,14 +164,14 @@ pub(crate) struct Driver {
     machine_boot: Option<Boot>,
     fence: Fence,
     failsafe: Failsafe,
-    /// No attempt lapses or overruns before this time. It spares most turns of the loop a visit to every attempt.
+    /// No attempt lapses or overruns before this time, so most iterations of the loop need not scan the attempts.
     deadlines_due_at: Option<Instant>,
     /// The value of [`Handle::may_run_until`].
     may_run_until: watch::Sender<Option<Instant>>,
-    /// Deadlines, without tolerances, that running attempts hold from earlier grants, and that may be later than the present one.
+    /// Deadlines, without tolerances, that running attempts hold from earlier grants, and that may be later than the current one.
     earlier_deadlines: HashMap<AttemptId, Instant>,
     ledger: Ledger,
-    /// The output that waits for the archive, if there is one.
+    /// The output that is queued for the archive, if an archive is configured.
     outbox: Option<Arc<Outbox>>,
     refusals: Refusals,
     live: HashMap<AttemptId, LiveAttempt>,
@@ -184,7 +184,7 @@ pub(crate) struct Driver {
     stopping_since: Option<time::Instant>,
     /// True once a leader has agreed to let attempts run longer while the daemon is stopped.
     extended: bool,
-    /// True once a leader has recorded this daemon's farewell.
+    /// True once a leader has recorded this daemon's shutdown report.
     parted: bool,
     heartbeats: Heartbeats,
     outcome_reports: OutcomeReports,
@@ -192,7 +192,7 @@ pub(crate) struct Driver {
     unsynced: Unsynced,
     /// Number of running jobs that read stored output.
     reading: usize,
-    /// Number of running disk writes that record refused attempts.
+    /// Number of running disk writes that record rejected attempts.
     refusing: usize,
     requests: mpsc::Receiver<Request>,
     observed: watch::Receiver<Option<FencingToken>>,
@@ -200,9 +200,9 @@ pub(crate) struct Driver {
     closing_seen: watch::Receiver<Closing>,
     status: watch::Sender<Status>,
     fitness: Fitness,
-    /// Time of the next quick inspection of the disk and the shim's program; none while an inspection is running.
+    /// Time of the next quick inspection of the disk and the shim binary; none while an inspection is running.
     inspect_at: Option<Instant>,
-    /// True once a task has needed a process, or if commands have a user of their own. Before that, checks skip the shim's program,
+    /// True once a task has needed a process, or if commands have a default user. Until then, checks skip the shim binary,
     /// because it may not be configured.
     processes: bool,
     users: Users,
@@ -268,7 +268,7 @@ impl Driver {
         let users = Users::new(options.services.users(), now);
         let runs_commands = options.services.get("exec").is_ok();
         let secrets = Secrets::new(options.secrets.clone().filter(|_| runs_commands), now);
-        // A user that the machine does not know is found before the first task comes.
+        // Detect a nonexistent user before the first task arrives.
         let processes = runs_commands && options.user.is_some();
         let mut driver = Self {
             fence: Fence::new(options.incarnation, options.fence_grace(), options.drill.clone()),
@@ -311,7 +311,7 @@ impl Driver {
             sweeps: Sweeps::default(),
             names,
         };
-        // The previous daemon may have ended before it synced them.
+        // The previous daemon may have exited before it synced these outcomes.
         driver.ledger.unacknowledged_attempts().for_each(|attempt| driver.unsynced.push(attempt));
         driver.adopt(booted.adopted);
         driver.forget(booted.purged);
@@ -431,7 +431,7 @@ impl Driver {
         }
     }
 
-    /// Handles a job that was aborted or has panicked, for example in the embedding program's [`LeaderLink`](crate::LeaderLink).
+    /// Handles a job that was aborted or has panicked, for example in the embedder's [`LeaderLink`](crate::LeaderLink).
     fn job_crashed(&mut self, error: &JoinError) {
         if error.is_cancelled() {
             return;
@@ -441,7 +441,7 @@ impl Driver {
         self.outcome_reports.job_crashed(error.id(), self.options.heartbeat);
     }
 
-    /// Starts the task that supervises one attempt until its end.
+    /// Spawns the task that supervises one attempt until it finishes.
     fn supervise(
         &mut self,
         what: &'static str,
@@ -452,7 +452,7 @@ impl Driver {
         self.ids.insert(spawned.id(), attempt);
     }
 
-    /// Handles the end of an attempt.
+    /// Handles a finished attempt.
     fn ended(&mut self, mut ended: Ended) {
         if let Some(live) = self.live.remove(&ended.outcome.attempt) {
             if let Some(dir) = &live.workspace {
@@ -460,14 +460,14 @@ impl Driver {
             }
             live.explain(&mut ended.outcome.end);
             self.options.metrics.ended(&live.kind, &ended.outcome);
-            // With a grant, the next heartbeat does this. Lapsed attempts all end together, so a scan for each would be quadratic.
+            // With a grant, the next heartbeat does this. Lapsed attempts finish together, so a scan for each would be quadratic.
             if self.fence.deadline().is_none() && live.deadline.is_extendable() {
                 self.deadlines_changed();
             }
         }
         tracing::debug!(attempt = %ended.outcome.attempt, end = %ended.outcome.end, "attempt finished");
         self.learn_from(&ended);
-        // Not left to the acknowledgement: a leader may need the space to commit the outcome.
+        // Do not wait for the acknowledgment: a leader may need the disk space to commit the outcome.
         if ended.on_disk.is_some() {
             self.shims.store.trash().discard_scratch(ended.outcome.attempt);
             self.unsynced.push(ended.outcome.attempt);
@@ -478,13 +478,13 @@ impl Driver {
     /// Handles the panic of a task service: the attempt fails.
     fn crashed(&mut self, error: JoinError) {
         let Some(attempt) = self.ids.remove(&error.id()) else { return };
-        // Attempts are cancelled only by the end of this loop.
+        // Attempt tasks are canceled only when this loop exits.
         if let Ok(panic) = error.try_into_panic() {
             self.ended(in_process::crashed(attempt, &*panic, &self.options.clock));
         }
     }
 
-    /// Does everything whose time has come. Idempotent.
+    /// Runs all work that is due. Idempotent.
     fn run_due(&mut self) {
         let now = self.options.clock.now();
         self.enforce_fence(now);

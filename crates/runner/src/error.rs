@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::options::InvalidOptions;
 
-/// Error of a failed boot. Everything that the boot started is undone: none of its own tasks are left, and its directory is free.
+/// Error of a failed boot. The boot is rolled back: none of its tasks remain, and its directory is unlocked.
 #[derive(Debug, thiserror::Error)]
 pub enum BootFailure {
-    /// The boot was cancelled.
+    /// The boot was canceled.
     #[error("runner startup was canceled")]
     Cancelled,
     /// The options are not valid.
@@ -22,7 +22,8 @@ pub enum BootFailure {
         /// The runner's directory.
         dir: PathBuf,
     },
-    /// Processes of an earlier daemon survive SIGKILL, since they hang in the kernel. Their tasks must not run elsewhere yet.
+    /// Processes of an earlier daemon survived SIGKILL, because they are stuck in the kernel. Their tasks must not run elsewhere
+    /// yet.
     #[error(
         "{count} processes left by a crashed daemon are still running {after:?} after being killed: \
          {pids:?}; reboot the machine if they are stuck in the kernel"
@@ -30,19 +31,19 @@ pub enum BootFailure {
     Leftovers {
         /// Number of surviving processes.
         count: usize,
-        /// Ids of some surviving processes.
+        /// IDs of some surviving processes.
         pids: Vec<i32>,
-        /// Duration of the attempt to end them.
+        /// Time spent trying to terminate them.
         after: Duration,
     },
-    /// An access to the disk failed.
+    /// A disk access failed.
     #[error("cannot {what} under {}", dir.display())]
     Disk {
         /// The failed operation.
         what: &'static str,
-        /// The directory concerned.
+        /// The affected directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

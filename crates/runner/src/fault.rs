@@ -1,20 +1,20 @@
-//! Attribution of failures: decides whether the task or the node is responsible when an attempt could not be started, or not be
-//! followed to its end. No other module decides it.
+//! Attribution of failures: decides whether the task or the node is responsible when an attempt could not be started or
+//! supervised to completion. No other module makes this decision.
 //!
 //! A failure of taskd's own files, sockets and processes is a fault of the node: it does not count against the task's retries,
-//! and the node accepts no work until it is [fit](crate::fitness) again. A failure of anything that the task names itself, such
-//! as a program, a directory or a limit, is the task's.
+//! and the node accepts no work until it is [healthy](crate::fitness) again. The task is responsible for failures of anything
+//! that it specifies, such as a program, a directory or a limit.
 //!
 //! | failure of | responsible |
 //! |---|---|
-//! | the attempt's directory, order, socket, control group, namespace, pipes or records; the shim or the init | node |
+//! | the attempt's directory, start command, socket, control group, namespace, pipes or records; the shim or the init | node |
 //! | the user: unknown on this machine, or the daemon may not switch to it | node |
-//! | a secret: missing, too large, no text for a variable | task |
-//! | a working directory, program or interpreter: missing, not executable, not a program, being written | task |
+//! | a secret: missing, too large, not valid text for a variable | task |
+//! | a working directory, program or interpreter: missing, not executable, invalid format, being written | task |
 //! | arguments and environment: too long | task |
-//! | memory, processes, files or disk: used up; input and output errors | node, unless the task has set the limit in question |
+//! | memory, processes, files or disk: exhausted; I/O errors | node, unless the task has set the limit in question |
 //! | a start that takes too long, on a slow or hung disk | node |
-//! | the record of an end, or of the processes | node; an end that the shim knows still counts |
+//! | the record of the outcome, or of the processes | node; an outcome that the shim knows still counts |
 //! | output that cannot be written to the disk | neither: the attempt continues, and the node is checked |
 
 use std::fmt;
@@ -48,7 +48,7 @@ pub(crate) enum Step {
     Own,
     /// Switching to the user that the task runs as.
     User,
-    /// Setting the limits that the task asks for.
+    /// Setting the limits that the task requests.
     Limits,
     /// Entering the task's working directory, or executing its program.
     Program,
@@ -93,7 +93,7 @@ pub(crate) struct Fault {
     subject: Option<Subject>,
 }
 
-/// A part of the node's setup that has a hint of its own.
+/// A part of the node's setup that has a specific hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     /// The user in `exec.user`.
@@ -142,7 +142,7 @@ impl Fault {
         })
     }
 
-    /// Returns the end to report for an attempt that this fault prevented from running.
+    /// Returns the result to report for an attempt that this fault prevented from running.
     pub(crate) fn end(&self) -> AttemptEnd {
         match self.owner {
             Owner::Task => AttemptEnd::Failed { message: self.words.clone() },
@@ -150,7 +150,7 @@ impl Fault {
         }
     }
 
-    /// Returns the remedy for a fault of the node. `dir` is the runner's directory, and `program` the shim's program.
+    /// Returns the hint for a fault of the node. `dir` is the runner's directory, and `program` the shim binary.
     pub(crate) fn remedy(&self, dir: &Path, program: &Path) -> String {
         let (dir, program) = (dir.display(), program.display());
         if self.subject == Some(Subject::DefaultUser) {
@@ -195,7 +195,7 @@ impl From<io::Error> for Fault {
     }
 }
 
-/// Returns the system's error number. If a library made the error, returns the closest number.
+/// Returns the system's error number, or the closest number if a library created the error.
 fn errno(error: &io::Error) -> Errno {
     match (error.raw_os_error(), error.kind()) {
         (Some(raw), _) => Errno::from_raw(raw),
@@ -222,7 +222,7 @@ mod tests {
             open_files: Some(1),
             ..ResourceLimits::default()
         };
-        // Step and error, whose it is, and whose where the task has set limits itself.
+        // Step, error, owner, and owner if the task has set limits.
         let rows = [
             (Step::Own, Errno::ENOENT, Node, Node),
             (Step::Own, Errno::ENOSPC, Node, Node),

@@ -10,7 +10,7 @@ use proto::{FencingToken, Grant, Incarnation};
 
 use crate::shim::KILL_ALLOWANCE;
 
-/// Decides which leaders' calls the runner accepts, and until when its grant lasts.
+/// Decides which leaders' calls the runner accepts, and when its grant expires.
 #[derive(Debug)]
 pub(crate) struct Fence {
     incarnation: Incarnation,
@@ -34,8 +34,8 @@ impl Fence {
         Self { incarnation, grace, floor: None, held: None, lapsed: None, failpoints }
     }
 
-    /// Records a leader's token that the coordination service shows, so that earlier leaders are refused. Returns false if the
-    /// token belongs to another cluster than the first recorded one.
+    /// Records a leader's token from the coordination service, so that earlier leaders are rejected. Returns false if the token
+    /// belongs to a different cluster than the first recorded one.
     pub(crate) fn observe(&mut self, token: FencingToken) -> bool {
         match &mut self.floor {
             None => self.floor = Some(token),
@@ -45,7 +45,7 @@ impl Fence {
         true
     }
 
-    /// Checks the token of a leader's call. Once a token is accepted, all calls with a lower epoch are refused.
+    /// Checks the token of a leader's call. Once a token is accepted, all calls with a lower epoch are rejected.
     pub(crate) fn admit(&mut self, token: FencingToken, now: Instant) -> Result<(), Refusal> {
         self.check_token(token)?;
         self.accepted(token, now);
@@ -89,7 +89,7 @@ impl Fence {
 
     /// Processes the reply to the heartbeat that was sent at `sent`. Returns true if attempts may now run longer.
     pub(crate) fn answered(&mut self, sent: Instant, reply: &HeartbeatReply, now: Instant) -> bool {
-        // A lapse that was not handled yet comes first: a reply must not revive its grant.
+        // An unhandled lapse takes precedence: a reply must not renew the expired grant.
         if self.held.is_some() && self.grant(now).is_none() {
             return false;
         }
@@ -109,13 +109,13 @@ impl Fence {
         true
     }
 
-    /// Shortens the right to run to `deadline`. Returns the previous deadline if that was later.
+    /// Shortens the grant to `deadline`. Returns the previous deadline if that was later.
     pub(crate) fn shorten(&mut self, deadline: Instant) -> Option<Instant> {
         let held = self.held.as_mut().filter(|held| deadline < held.deadline)?;
         Some(std::mem::replace(&mut held.deadline, deadline))
     }
 
-    /// Gives up the grant when it is time to end the attempts that depend on it alone. Returns its deadline, but only once.
+    /// Releases the grant when the attempts that depend only on it must be terminated. Returns its deadline, but only once.
     pub(crate) fn lapse(&mut self, now: Instant) -> Option<Instant> {
         let held = self.held.filter(|held| now >= self.lapse_before(held.deadline))?;
         self.held = None;
@@ -128,7 +128,7 @@ impl Fence {
         self.held.map(|held| self.lapse_before(held.deadline))
     }
 
-    /// Returns the present grant, unless it has expired.
+    /// Returns the current grant, unless it has expired.
     pub(crate) fn grant(&self, now: Instant) -> Option<Grant> {
         self.held.filter(|held| now < self.lapse_before(held.deadline)).map(|held| held.grant)
     }
@@ -138,7 +138,7 @@ impl Fence {
         self.held.map(|held| held.deadline)
     }
 
-    /// Returns true if a leader has ever permitted this runner to run attempts. Before that, no leader gives it any.
+    /// Returns true if a leader has ever permitted this runner to run attempts. Until then, no leader assigns it any.
     pub(crate) fn was_granted(&self) -> bool {
         self.held.is_some() || self.lapsed.is_some()
     }
@@ -147,8 +147,8 @@ impl Fence {
         self.floor
     }
 
-    /// Returns the time at which to start ending attempts, so that all processes are gone by `deadline`, even if they have to be
-    /// killed after the grace period.
+    /// Returns the time at which to start terminating attempts, so that all processes have exited by `deadline`, even if they
+    /// have to be killed after the grace period.
     fn lapse_before(&self, deadline: Instant) -> Instant {
         deadline - (self.grace + KILL_ALLOWANCE)
     }

@@ -1,9 +1,9 @@
-//! Fitness: whether this node can run tasks. After a fault of its own it gets no new work until a check succeeds, which performs
+//! Node health: whether this node can run tasks. After a node fault, it gets no new work until a check succeeds, which performs
 //! the steps of a real start. Does no IO.
 //!
 //! ```text
-//! fit ──an attempt is lost to the node's fault──▶ unfit ──a check succeeds──▶ fit
-//!  └──a failure that cost no attempt──▶ a check; if it fails or takes too long ──▶ unfit
+//! healthy ──an attempt is lost to a node fault──▶ unhealthy ──a check succeeds──▶ healthy
+//!  └──a failure that lost no attempt──▶ a check; if it fails or times out ──▶ unhealthy
 //! ```
 
 use std::time::Duration;
@@ -12,8 +12,8 @@ use clock::{Backoff, Instant};
 
 use crate::fault::Fault;
 
-/// Delays before checks, each of which writes to the disk and starts a process. The first is long enough for a missing file to
-/// come back if it was just being replaced.
+/// Delays before checks, each of which writes to the disk and starts a process. The first is long enough for a file that is being
+/// replaced to reappear.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 /// Upper bound on the duration of a successful check. Shorter than the timeout of a start, so that a node that passes can start tasks.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The fault that prevents the node from running tasks, if there is one, and the schedule of its checks.
 #[derive(Debug)]
 pub(crate) struct Fitness {
-    /// The newest fault, and the start of the faulty period: Unix time in milliseconds.
+    /// The latest fault, and the start of the unhealthy period in Unix milliseconds.
     fault: Option<(Fault, u64)>,
     /// Pause before the next check. Doubles until an attempt has started, so that a node that passes the checks but fails every
     /// start is checked less and less often.
@@ -46,7 +46,7 @@ impl Fitness {
         since_ms.is_none()
     }
 
-    /// Schedules a check after a failure that did not end an attempt.
+    /// Schedules a check after a failure that did not terminate an attempt.
     pub(crate) fn suspect(&mut self, now: Instant) {
         if self.check_at.is_none() && !self.is_checking() {
             self.check_at = Some(now + self.backoff.next_delay());
@@ -60,7 +60,7 @@ impl Fitness {
         }
     }
 
-    /// Returns the fault that prevents the node from running tasks, and since when it has lasted.
+    /// Returns the fault that prevents the node from running tasks, and the start of the unhealthy period.
     pub(crate) fn fault(&self) -> Option<&(Fault, u64)> {
         self.fault.as_ref()
     }
@@ -88,12 +88,12 @@ impl Fitness {
         self.checking.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Returns the time at which the running check makes a node unfit that has no fault yet.
+    /// Returns the time at which the running check times out, unless the node already has a fault.
     pub(crate) fn overdue_at(&self) -> Option<Instant> {
         self.checking.filter(|_| self.fault.is_none())
     }
 
-    /// Processes the result of a check. Returns true if a fault of the node has begun or ended with it.
+    /// Processes the result of a check. Returns true if the node has become healthy or unhealthy.
     pub(crate) fn checked(&mut self, now: Instant, wall_ms: u64, result: Result<(), Fault>) -> bool {
         self.checking = None;
         match result {
@@ -117,7 +117,7 @@ mod tests {
         Fault::own("write", &io::Error::from_raw_os_error(28))
     }
 
-    /// Runs checks until `end_ms`; when they were due.
+    /// Runs checks until `end_ms`, and returns the times at which they were due.
     fn checks(fitness: &mut Fitness, end_ms: u64, result: impl Fn(u64) -> Result<(), Fault>) -> Vec<u64> {
         let mut due = Vec::new();
         for ms in (0..end_ms).step_by(100) {

@@ -1,4 +1,4 @@
-//! The cheap-clone [`Handle`] to a runner, and the requests that it sends to the owner loop.
+//! The cheaply cloneable [`Handle`] to a runner, and the requests that it sends to the owner loop.
 
 use std::io;
 use std::sync::Arc;
@@ -35,10 +35,10 @@ pub(crate) enum Closing {
     No,
     /// The runner accepts no more work.
     Drain,
-    /// The runner accepts no more work, and says farewell to the leader.
+    /// The runner accepts no more work, and sends its shutdown report to the leader.
     Stop,
-    /// The same, and the runner asks the leader to let attempts run longer than usual, because no daemon will send heartbeats for
-    /// a while.
+    /// Like `Stop`, and the runner requests a longer deadline for its attempts, because no daemon will send heartbeats for a
+    /// while.
     Leave {
         more: Duration,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Closing {
 /// Status of a runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Present phase of the runner.
+    /// Current phase of the runner.
     pub phase: PhaseId,
     /// Number of attempts that may run at a time.
     pub slots: u32,
@@ -57,25 +57,25 @@ pub struct Status {
     pub free: u32,
     /// Number of outcomes that no leader has acknowledged.
     pub unacknowledged: usize,
-    /// Size of the output of ended attempts that this node keeps on its disk, in bytes.
+    /// Size of the output of finished attempts that this node keeps on its disk, in bytes.
     pub output_bytes: u64,
-    /// The leader's present permission to run attempts; without it the runner starts nothing.
+    /// The leader's current permission to run attempts; without it the runner starts nothing.
     pub grant: Option<Grant>,
-    /// The token with the highest epoch that the runner has seen. Calls with a lower epoch are refused.
+    /// The token with the highest epoch that the runner has seen. Calls with a lower epoch are rejected.
     pub floor: Option<FencingToken>,
-    /// Earlier incarnations of this node whose attempts have all ended or were adopted.
+    /// Earlier incarnations of this node whose attempts have all finished or were adopted.
     pub ended_incarnations: Vec<Incarnation>,
     /// True once a leader has agreed to let attempts run longer, as [`Handle::prepare_to_leave`] requests.
     pub extended: bool,
-    /// True once a leader has recorded that this runner starts no attempt any more. Starts that were still on their way here can
-    /// then run elsewhere at once.
+    /// True once a leader has recorded that this runner starts no more attempts. Starts that were still in flight can then run
+    /// elsewhere immediately.
     pub parted: bool,
     /// The failure that prevents the node from running tasks, if there is one.
     pub fault: Option<NodeFault>,
 }
 
-/// Access to a runner, cheap to clone. A handle can send requests, but can neither stop the runner nor keep it alive: after the
-/// stop every request is refused. Only the output for the archive remains available.
+/// A cheaply cloneable handle to a runner. It can send requests, but can neither stop the runner nor keep it alive: after the
+/// stop every request is rejected. Only the output for the archive remains available.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) requests: mpsc::Sender<Request>,
@@ -92,8 +92,8 @@ impl Handle {
         Server::new(self.requests.clone())
     }
 
-    /// Tells the runner the present leader's token, as the coordination service shows it. Before the first call of this method,
-    /// the runner refuses all leaders and sends no reports. A token with a lower epoch than before has no effect.
+    /// Passes the current leader's token from the coordination service to the runner. Until the first call of this method, the
+    /// runner rejects all leaders and sends no reports. A token with a lower epoch than before has no effect.
     pub fn observe(&self, token: FencingToken) {
         // The loop sees only the latest value, so a lower token must not replace a higher one.
         self.observed.send_if_modified(|seen| {
@@ -116,8 +116,8 @@ impl Handle {
         });
     }
 
-    /// Prepares a stop that [ends](crate::Runner::stop) running attempts, which continue until then. The runner accepts no more
-    /// work for good, and tells the leader so. [`Status::parted`] shows whether a leader has recorded that.
+    /// Prepares a stop that [terminates](crate::Runner::stop) running attempts, which continue until then. The runner permanently
+    /// stops accepting work, and notifies the leader. [`Status::parted`] shows whether a leader has recorded that.
     pub fn prepare_to_stop(&self) {
         self.closing.send_if_modified(|closing| {
             let news = matches!(closing, Closing::No | Closing::Drain);
@@ -129,7 +129,7 @@ impl Handle {
     }
 
     /// Prepares a stop that [leaves](crate::Runner::leave) running attempts to the next daemon. The runner accepts no more work,
-    /// and asks the leader to let attempts run longer without heartbeats, by `more`. [`Status::extended`] shows whether a leader
+    /// and requests that the leader extend the deadline of its attempts by `more`. [`Status::extended`] shows whether a leader
     /// has agreed.
     pub fn prepare_to_leave(&self, more: Duration) {
         self.closing.send_if_modified(|closing| {
@@ -141,13 +141,14 @@ impl Handle {
         });
     }
 
-    /// Returns true if the owner loop has stopped or crashed. Every request is refused from then on. Nothing else reports a
+    /// Returns true if the owner loop has stopped or crashed. Every request is rejected from then on. Nothing else reports a
     /// crash.
     pub fn has_ended(&self) -> bool {
         self.requests.is_closed()
     }
 
-    /// Returns the time until which this node may run attempts if no leader answers any more. None if it may run nothing.
+    /// Returns the time until which this node may run attempts without another response from a leader. None if it may run
+    /// nothing.
     ///
     /// While attempts run, this is the earliest of their deadlines, which include disconnect tolerances and the promises of
     /// failsafe mode.
@@ -155,20 +156,20 @@ impl Handle {
         *self.deadline.borrow()
     }
 
-    /// Returns a receiver with the runner's present status and its changes.
+    /// Returns a receiver with the runner's current status and its changes.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 }
 
-/// The calls of the archive. They form a trait so that they are not part of the public API of [`Handle`].
+/// The methods that the archive calls. They form a trait so that they are not part of the public API of [`Handle`].
 pub trait OutputCalls {
-    /// Returns the output that waits for the archive, or `None` unless [`archives_output`](crate::Options::archives_output) is
-    /// set. Each call measures the output of up to 64 running attempts, and uses the last known size for the others.
+    /// Returns the backlog of unarchived output, or `None` unless [`archives_output`](crate::Options::archives_output) is set.
+    /// Each call measures the output of up to 64 running attempts, and uses the last known size for the others.
     fn output_backlog(&self) -> impl Future<Output = Option<OutputBacklog>> + Send;
 
-    /// Returns up to `bytes_max` of unarchived output, of running and ended attempts. The pieces of an attempt are in order, and are
-    /// returned again until [`output_archived`](Self::output_archived) confirms them.
+    /// Returns up to `bytes_max` of unarchived output, of running and finished attempts. The pieces of an attempt are in order,
+    /// and are returned again until [`output_archived`](Self::output_archived) confirms them.
     ///
     /// # Errors
     /// The disk does not respond within 10 s.

@@ -1,12 +1,12 @@
 //! Execution of an attempt whose work is a future inside the daemon.
 //!
-//! The attempt has ended when its future is gone *and* nothing holds it any more ([`Holds`]): a blocking thread continues after
-//! the future that waited for it was dropped. If the work is not gone by the deadline of the fence, the
-//! [`ExitPolicy`](crate::ExitPolicy) decides.
+//! The attempt has finished when its future is dropped *and* all its [`Holds`] are released: a blocking thread continues after
+//! the future that waited for it was dropped. If the work has not stopped by the fence deadline, the
+//! [`ExitPolicy`](crate::ExitPolicy) is called.
 //!
-//! Attempts that arrive together [`begin`](Together::begin) together, in one task: most work inside the daemon is done at its first
-//! poll, and then neither needs a task of its own nor a turn of the runner's loop. Whoever blocks the thread meanwhile delays the
-//! others only until [`Together::rest`] takes them away.
+//! Attempts that arrive in one batch [`begin`](Together::begin) in one task: most work inside the daemon completes at its first
+//! poll, and then needs neither its own task nor an iteration of the runner's loop. An attempt that blocks the thread delays the
+//! others only until [`Together::rest`] moves them to their own tasks.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -43,20 +43,20 @@ pub(crate) struct InProcessAttempt {
     pub(crate) holds: Holds,
     pub(crate) run_timeout: Option<Duration>,
     pub(crate) progress_timeout: Option<Duration>,
-    /// Time that cancelled work gets to clean up.
+    /// Time that canceled work gets to clean up.
     pub(crate) grace: Duration,
     pub(crate) store: Store,
     pub(crate) output_bytes_max: u64,
 }
 
-/// Time after which the attempts that have yet to begin get tasks of their own, because the work of one before them takes long.
+/// Time after which the unpolled attempts of a batch get their own tasks, because an earlier attempt is slow.
 const TOGETHER_MAX: Duration = Duration::from_millis(2);
 
-/// What became of attempts that began together.
+/// The state of a batch of attempts after their first poll.
 pub(crate) struct Begun {
-    /// Attempts that ended at once.
+    /// Attempts that finished immediately.
     pub(crate) ended: Vec<Ended>,
-    /// All others, each with the rest of its [`run`], which needs a task of its own.
+    /// The other attempts, each with its unfinished [`run`] future, which needs its own task.
     pub(crate) open: Vec<(AttemptId, BoxFuture<'static, Ended>)>,
 }
 
@@ -70,7 +70,7 @@ impl fmt::Debug for Begun {
 /// An attempt with its [`run`].
 type Attempt = (AttemptId, BoxFuture<'static, Ended>);
 
-/// Attempts that arrived together and have yet to begin.
+/// The attempts of a batch that have not been polled yet.
 #[derive(Clone)]
 pub(crate) struct Together(Arc<Mutex<VecDeque<Attempt>>>);
 
@@ -93,7 +93,7 @@ impl Together {
         }
     }
 
-    /// Waits, and returns the attempts that have not begun by then. There are some only if the work of another one blocks its thread.
+    /// Waits, then returns the attempts that have not been polled. There are some only if another attempt blocks its thread.
     pub(crate) async fn rest(self) -> Begun {
         time::sleep(TOGETHER_MAX).await;
         let open = std::mem::take(&mut *self.0.lock()).into();
@@ -110,7 +110,7 @@ pub(crate) fn crashed(attempt: AttemptId, panic: &(dyn Any + Send), clock: &Shar
     Ended::in_memory(attempt, AttemptEnd::Failed { message }, None, clock)
 }
 
-/// Runs the work to its end. Work that is dropped early ends at its next await point.
+/// Runs the work to completion. Work that is dropped early stops at its next await point.
 pub(crate) async fn run(
     inside: InProcessAttempt,
     mut work: BoxFuture<'static, Result<Vec<u8>, WorkError>>,
@@ -144,7 +144,7 @@ pub(crate) async fn run(
                 biased;
                 _ = &mut work => break,
                 () = time::sleep_until(until) => break,
-                // A stop can bring forward an end that has begun.
+                // A runner shutdown can shorten a grace period that has already begun.
                 Ok(()) = control.end.changed() => {
                     let grace = control.request().map_or(grace, |request| request.grace);
                     until = until.min(time::Instant::now() + grace);
@@ -159,7 +159,7 @@ pub(crate) async fn run(
 }
 
 impl InProcessAttempt {
-    /// Drops the work, and waits until its threads have ended too.
+    /// Drops the work, and waits until its threads have finished too.
     async fn wait_until_gone(&self, work: BoxFuture<'static, Result<Vec<u8>, WorkError>>) {
         drop(work);
         self.cancelled.cancel();
@@ -294,7 +294,7 @@ mod tests {
         let (inside, control) = scene.inside();
         let (hold, cancelled) = (inside.holds.hold(), inside.cancelled.clone());
         scene.end.send_replace(Some(given_up(scene.clock.now())));
-        // Begun before it was given up.
+        // The attempt starts before it is canceled.
         let control = Control { end: scene.end.subscribe(), ..control };
         scene.end.send_replace(None);
         let mut ended = Box::pin(run(inside, Box::pin(std::future::pending()), control));

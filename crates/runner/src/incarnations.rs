@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::{self, OpenError, Store};
 
-/// Upper bound on the incarnations that are remembered, because each heartbeat tells the leader which of them have ended.
+/// Upper bound on the retained incarnations, because each heartbeat lists those that have terminated.
 const HISTORY_MAX: usize = 64;
 
 /// Contents of `incarnations.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Incarnations {
     pub(crate) machine_id: String,
-    /// The incarnations, oldest first, including the present one.
+    /// The incarnations, oldest first, including the current one.
     pub(crate) history: Vec<Incarnation>,
-    /// Earlier incarnations whose attempts have all ended or were adopted.
+    /// Earlier incarnations whose attempts have all finished or were adopted.
     pub(crate) ended: Vec<Incarnation>,
     /// The name under which the attempts in the directory run. Release 0.3 does not record it.
     #[serde(default)]
@@ -52,7 +52,7 @@ impl Incarnations {
         (incarnations, ours)
     }
 
-    /// Marks all earlier incarnations as ended.
+    /// Marks all earlier incarnations as terminated.
     pub(crate) fn end_predecessors(&mut self) {
         self.ended = self.history.iter().rev().skip(1).rev().copied().collect();
     }

@@ -1,4 +1,4 @@
-//! Chooses how the processes of a task are held together, from what is permitted and what the machine supports.
+//! Chooses how the processes of a task are contained, based on the configuration and on what the machine supports.
 
 use nix::unistd::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
@@ -6,7 +6,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 use crate::cgroup::Parent;
 use crate::options::PidNamespace;
 
-/// How the processes of a task are kept together, so that none of them can outlive the attempt.
+/// The mechanisms that contain the processes of a task, so that none of them can outlive the attempt.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Isolation {
     pub(crate) pid_namespace: bool,
@@ -16,7 +16,7 @@ pub(crate) struct Isolation {
     pub(crate) fallback: Option<String>,
 }
 
-/// Chooses the strongest way to keep a task's processes together that is permitted and supported.
+/// Chooses the strongest containment for a task's processes that is permitted and supported.
 ///
 /// `namespaces` contains the reason if PID namespaces cannot be created.
 pub(crate) fn choose(
@@ -38,11 +38,11 @@ pub(crate) fn choose(
         )),
     }
     let fallback = (!said.is_empty()).then(|| said.join("; "));
-    // Control groups are kept as a fallback, since the kernel may still refuse a namespace.
+    // Control groups are kept as a fallback, since the kernel may still deny a namespace.
     Isolation { pid_namespace, groups: groups.ok(), fallback }
 }
 
-/// Checks that this process can create PID namespaces. The error is the reason in words.
+/// Checks that this process can create PID namespaces. The error is a message with the reason.
 pub(crate) fn namespaces() -> Result<(), &'static str> {
     if !geteuid().is_root() {
         return Err("taskd is not running as root");
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn a_weaker_means_is_said_with_its_reason() {
         let (yes, no) = (|| Ok(Parent::default()), || Err("it is read-only".to_owned()));
-        // Wanted, as root, with groups: a namespace, a group, and whether something is said.
+        // Inputs: setting, root, cgroups. Expected: a namespace, a cgroup, a fallback message.
         let rows = [
             (PidNamespace::Auto, true, yes(), true, true, false),
             (PidNamespace::Auto, true, no(), true, false, false),

@@ -1,4 +1,4 @@
-//! How the daemon starts shims: as copies of a server that has loaded the program once, or by executing the program for each.
+//! Starts shims: by forking a server that has loaded the binary once, or by executing the binary for each shim.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -29,15 +29,15 @@ use crate::shim::server::{Ended, How, Pool, Ready, Start};
 use crate::shim::wire::{ProcessId, SERVER, ShimState};
 use crate::{ShimProgram, store};
 
-/// Upper bound on waiting for a server that does not read its orders.
+/// Upper bound on waiting for a server that does not read its requests.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Upper bound on waiting for the end of a program that is no server.
+/// Upper bound on waiting for the exit of a binary that does not support the fork server.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between two attempts to read whether a shim has begun.
+/// Interval between retries of reading whether a shim has started.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
-/// Upper bound on the time until a shim begins. Ample on a machine whose disk is busy.
+/// Upper bound on the time until a shim starts. Ample on a machine whose disk is busy.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Size of a buffer for the server's short answers, in bytes.
+/// Size of the buffer for the server's short responses, in bytes.
 const ANSWER_BYTES_MAX: usize = 256;
 
 /// Starts shims.
@@ -46,47 +46,48 @@ pub(crate) struct Launcher {
     program: ShimProgram,
     /// Additional variables that shims, and therefore tasks, do not inherit.
     withheld: Vec<String>,
-    /// The runner's directory. The fork server and its shims have it in their command line, for whoever looks at the processes.
+    /// The runner's directory. It appears in the command line of the fork server and its shims, to identify them in process
+    /// lists.
     dir: PathBuf,
     forks: Mutex<Forks>,
 }
 
-/// The present fork server, if there is one, and the number of the next shim.
+/// The current fork server, if there is one, and the number of the next shim.
 #[derive(Debug)]
 struct Forks {
-    /// False if the program is executed for each shim.
+    /// False if the binary is executed for each shim.
     wanted: bool,
     server: Option<Server>,
     next_id: u64,
 }
 
-/// End of a shim, as the fork server reports it.
+/// The exit of a shim, as the fork server reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShimExit {
     Ended(ExitStatus),
-    /// The system refused another process, with this error number.
+    /// The fork failed with this error number.
     Refused(i32),
-    /// The server has ended, and the shim may run on.
+    /// The server has exited, and the shim may still be running.
     Unknown(Option<ExitStatus>),
 }
 
-/// A shim that the fork server was told to start.
+/// A shim that was requested from the fork server.
 #[derive(Debug)]
 pub(crate) struct Forked {
     /// The attempt's directory.
     dir: PathBuf,
     reported: oneshot::Receiver<ShimExit>,
     exit: Option<ShimExit>,
-    /// Time by which the shim must have begun; none if it has.
+    /// Time by which the shim must have started; none if it has.
     begins_by: Option<Instant>,
-    /// Set if the server does not do what it is told.
+    /// Set if the server does not process the request in time.
     server_hangs: Arc<AtomicBool>,
-    /// Reads whether the shim has begun.
+    /// The pending read of whether the shim has started.
     reading: Option<JoinHandle<io::Result<Option<ProcessId>>>>,
 }
 
 impl Forked {
-    /// Waits until the shim has ended. Returns its identity instead if it runs on without the server. Cancel safe.
+    /// Waits until the shim has exited. Returns its identity instead if it outlives the server. Cancel safe.
     pub(crate) async fn ended(&mut self) -> Result<KnownExit, ProcessId> {
         let refused = |error| {
             let refused = Some(Fault::own("start a shim", &error));
@@ -120,8 +121,8 @@ impl Forked {
         }
     }
 
-    /// Returns the shim's identity; none if it has not begun, and never will. While its state cannot be read, it may run, and this
-    /// waits. Cancel safe.
+    /// Returns the shim's identity; none if it has not started and never will. Retries while its state cannot be read, because it
+    /// may be running. Cancel safe.
     async fn begun(&mut self) -> Option<ProcessId> {
         loop {
             let dir = self.dir.clone();
@@ -139,16 +140,16 @@ impl Forked {
     }
 }
 
-/// Returns the identity of the shim of the attempt with directory `dir`; none if it has not begun, and never will. Blocking.
+/// Returns the identity of the shim of the attempt with directory `dir`; none if it has not started and never will. Blocking.
 fn begun(dir: &Path) -> io::Result<Option<ProcessId>> {
-    // The order matters: a shim writes its state, and begins only if its start has not been cancelled then.
+    // The order matters: a shim writes its state, and then proceeds only if its start has not been canceled.
     let never = leftovers::cancel_start(dir)?;
     let state: Option<ShimState> = store::read_whole(&dir.join(store::SHIM_STATE))?;
     Ok(state.filter(|_| !never).map(|state| state.shim))
 }
 
 impl Launcher {
-    /// Creates a launcher for the runner with directory `dir`. With `forks`, the program is started once, with the first shim.
+    /// Creates a launcher for the runner with directory `dir`. With `forks`, the binary is executed once, for the first shim.
     pub(crate) fn new(program: ShimProgram, withheld: Vec<String>, forks: bool, dir: PathBuf) -> Self {
         Self { program, withheld, dir, forks: Mutex::new(Forks { wanted: forks, server: None, next_id: 0 }) }
     }
@@ -173,7 +174,7 @@ impl Launcher {
             let about = about.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
             let variables = std::iter::once((MARKER.into(), dir.into())).chain(about).collect();
             let start = Start { id, dir: dir.into(), variables, pool };
-            // A server that has died shows it here.
+            // If the server has died, the request fails here.
             let server = forks.server.as_ref().filter(|server| !server.hangs.load(Ordering::Relaxed));
             if let Some(forked) = server.and_then(|server| server.fork(&start, dir, &listener).ok()) {
                 return Ok(Shim::Forked(forked));
@@ -189,13 +190,13 @@ impl Launcher {
         }
         drop(forks);
         let mut command = command(&self.program, &self.withheld, OwnedFd::from(listener));
-        // Without a task there is nothing to go on with.
+        // The shim of a health check has no task, so it need not outlive its handle.
         let is_check = about.is_empty();
         command.arg(dir).env(MARKER, dir).envs(about);
         Ok(Shim::Child(tokio::process::Command::from(command).kill_on_drop(is_check).spawn()?))
     }
 
-    /// Ends the fork server, because it may hang. The next shim gets another one. Blocking.
+    /// Terminates the fork server, because it may be hung. The next shim gets a new one. Blocking.
     pub(crate) fn replace_server(&self) {
         self.forks.lock().server = None;
     }
@@ -212,7 +213,7 @@ fn command(program: &ShimProgram, withheld: &[String], stdin: OwnedFd) -> Comman
         .stdin(Stdio::from(stdin))
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    // Tasks must not see the daemon's own configuration, which can contain secrets, and not speak for it to its service manager.
+    // Tasks must not see the daemon's configuration, which can contain secrets, or notify the service manager on its behalf.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_withheld(&name.to_string_lossy())) {
         command.env_remove(name);
     }
@@ -222,21 +223,21 @@ fn command(program: &ShimProgram, withheld: &[String], stdin: OwnedFd) -> Comman
     command
 }
 
-/// Shims whose end nobody has reported yet, by number.
+/// Shims whose exit has not been reported yet, by number.
 type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<ShimExit>>>>;
 
-/// A running fork server. Dropping this ends the server and joins the thread that listens to it; its shims go on.
+/// A running fork server. Dropping this terminates the server and joins the listener thread; the shims continue.
 #[derive(Debug)]
 struct Server {
     socket: Arc<OwnedFd>,
     waiting: Waiting,
     listening: Option<thread::JoinHandle<()>>,
-    /// True if it has left an order undone, and has to be replaced.
+    /// True if the server has failed to process a request, and must be replaced.
     hangs: Arc<AtomicBool>,
 }
 
 impl Server {
-    /// Starts a server. Returns none if the program does not know how to be one.
+    /// Starts a server. Returns none if the binary does not support the fork server.
     fn start(program: &ShimProgram, withheld: &[String], dir: &Path) -> io::Result<Option<Self>> {
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
@@ -244,7 +245,7 @@ impl Server {
         set_socket_timeout(&ours, Timeout::Recv, Some(ORDER_TIMEOUT))?;
         let (socket, waiting) = (Arc::new(ours), Waiting::default());
         let (from, told) = (Arc::clone(&socket), Arc::clone(&waiting));
-        // Before the process, which somebody has to wait for.
+        // Spawn the thread first: once the process exists, a thread must reap it.
         let (started, start) = mpsc::channel();
         let listening = thread::Builder::new().name("taskd-shims".to_owned());
         let listening = listening.spawn(move || {
@@ -255,7 +256,7 @@ impl Server {
         let mut child = command(program, withheld, theirs).arg(SERVER).arg(dir).spawn()?;
         let ready = receive::<Ready>(socket.as_fd(), &mut [0; ANSWER_BYTES_MAX]);
         if !matches!(ready, Ok(Some(_))) {
-            // A program that has closed the socket is about to end. It says by its exit code that it cannot be a server.
+            // A process that has closed the socket is about to exit. Exit code 1 means that it does not support the fork server.
             let patience =
                 std::time::Instant::now() + if ready.is_ok() { END_TIMEOUT } else { Duration::ZERO };
             while child.try_wait()?.is_none() && std::time::Instant::now() < patience {
@@ -276,7 +277,7 @@ impl Server {
         Ok(Some(Self { socket, waiting, listening: Some(listening), hangs: Arc::default() }))
     }
 
-    /// Sends the order for the shim of the attempt with directory `dir`.
+    /// Sends the request for the shim of the attempt with directory `dir`.
     fn fork(&self, start: &Start, dir: &Path, listener: &UnixListener) -> io::Result<Forked> {
         let (exit, reported) = oneshot::channel();
         self.waiting.lock().insert(start.id, exit);
@@ -302,7 +303,7 @@ impl Drop for Server {
     }
 }
 
-/// Passes on what the server says, until it has ended or the socket is closed. Then makes sure that it has ended.
+/// Forwards the server's reports until it exits or the socket is closed. Then kills and reaps the server.
 fn listen(from: &OwnedFd, waiting: &Waiting, mut server: Child) {
     let mut bytes = [0; ANSWER_BYTES_MAX];
     while let Ok(Some((Ended { id, how }, _))) = receive(from.as_fd(), &mut bytes) {
@@ -312,11 +313,11 @@ fn listen(from: &OwnedFd, waiting: &Waiting, mut server: Child) {
             How::Refused(error) => ShimExit::Refused(error),
         };
         if let Some(ended) = waiting.lock().remove(&id) {
-            // Nobody may wait for it any more.
+            // The receiver may have been dropped.
             let _ = ended.send(exit);
         }
     }
-    // A stopped server would not notice that the socket is closed. It has nothing to lose.
+    // A stopped server would not notice that the socket is closed. It has no state to save.
     let _ = server.kill();
     let status = server.wait().ok();
     for (_, ended) in waiting.lock().drain() {

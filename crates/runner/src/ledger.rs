@@ -1,4 +1,4 @@
-//! The ledger of ended attempts: reports outcomes until a leader acknowledges them, then remembers them for a while. Does no IO,
+//! The ledger of finished attempts: reports outcomes until a leader acknowledges them, then retains them for a while. Does no IO,
 //! and all its collections are bounded.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -19,8 +19,8 @@ pub(crate) const UNACKNOWLEDGED_MAX: usize = 16_384;
 const RETURNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Upper bound on the checkpoints, results and tails in one message, in bytes. Keeps the message well below the size of a frame.
 pub(crate) const REPORT_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Upper bound on the acknowledged attempts that are remembered although they have no directory. They are remembered so that a
-/// repeated start does not run them again.
+/// Upper bound on the acknowledged attempts without a directory that stay in memory. They are retained so that a repeated start
+/// does not run them again.
 const REMEMBERED_MAX: usize = 16_384;
 /// Upper bound on the attempts that are stored only because their output is not archived yet. Every boot reads all of them.
 const HELD_MAX: usize = 50_000;
@@ -32,7 +32,7 @@ pub struct Retention {
     pub attempts_max: usize,
     /// Upper bound on the total size, in bytes.
     pub bytes_max: u64,
-    /// Time after an attempt's end at which its output is deleted, by this node's wall clock.
+    /// Time after an attempt finishes at which its output is deleted, by this node's wall clock.
     pub age_max: Duration,
 }
 
@@ -74,10 +74,10 @@ enum Archiving {
     },
 }
 
-/// Sort key of a stored attempt: whether it failed, then the order of acknowledgement.
+/// Sort key of a stored attempt: whether it failed, then the order of acknowledgment.
 type RetentionKey = (bool, u64);
 
-/// The ended attempts of this node and what is still to be done for each.
+/// The finished attempts of this node, and the pending work for each.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     retention: Retention,
@@ -89,7 +89,7 @@ pub(crate) struct Ledger {
     retained: BTreeMap<RetentionKey, (AttemptId, u64)>,
     /// Number and total size of the stored attempts: first of those that did not fail, then of the failed ones.
     totals: [StoredTotal; 2],
-    /// Attempts that retention has given up but whose output is not archived yet, with their sizes.
+    /// Attempts that retention has released but whose output is not archived yet, with their sizes.
     held: BTreeMap<RetentionKey, (AttemptId, u64)>,
     held_bytes: u64,
     /// Total size of the stored attempts that no leader has acknowledged, in bytes.
@@ -111,7 +111,7 @@ impl Ledger {
         Self { retention, ..Self::default() }
     }
 
-    /// Adds an ended attempt. `on_disk` is the size of its directory, if it has one.
+    /// Adds a finished attempt. `on_disk` is the size of its directory, if it has one.
     pub(crate) fn ended(&mut self, outcome: Outcome, on_disk: Option<u64>) {
         let report = self.queue(outcome.attempt);
         self.unacknowledged_bytes += on_disk.unwrap_or(0);
@@ -122,7 +122,7 @@ impl Ledger {
         );
     }
 
-    /// Adds an acknowledged attempt of an earlier daemon, read from the disk. Must be called in the order of acknowledgement.
+    /// Adds an acknowledged attempt of an earlier daemon, read from the disk. Must be called in the order of acknowledgment.
     pub(crate) fn retain(&mut self, outcome: Outcome, bytes: u64) {
         let attempt = outcome.attempt;
         let entry =
@@ -176,7 +176,7 @@ impl Ledger {
         self.unacknowledged.len()
     }
 
-    /// Returns true if the attempt has ended and no leader has acknowledged its outcome.
+    /// Returns true if the attempt has finished and no leader has acknowledged its outcome.
     pub(crate) fn is_unacknowledged(&self, attempt: AttemptId) -> bool {
         self.entries.get(&attempt).is_some_and(|entry| entry.report.is_some())
     }
@@ -186,7 +186,7 @@ impl Ledger {
         self.unacknowledged.values().copied()
     }
 
-    /// Returns the size of everything that is stored of ended attempts, in bytes.
+    /// Returns the total stored size of finished attempts, in bytes.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.unacknowledged_bytes + self.held_bytes + self.totals.iter().map(|total| total.bytes).sum::<u64>()
     }
@@ -204,8 +204,9 @@ impl Ledger {
         outcomes.take_while(fits).cloned().collect()
     }
 
-    /// Processes a leader's answer to a report of `reported`. Outcomes missing from `acknowledged` move to the end of the queue.
-    /// Returns the acknowledged attempts that have a directory, so that the caller can remove all files but the output from it.
+    /// Processes a leader's response to a report of `reported`. Outcomes missing from `acknowledged` move to the back of the
+    /// queue. Returns the acknowledged attempts that have a directory, so that the caller can remove all files but the output
+    /// from it.
     pub(crate) fn acknowledged(
         &mut self,
         reported: &[AttemptId],

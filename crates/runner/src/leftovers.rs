@@ -1,9 +1,9 @@
-//! Ends processes that an earlier daemon left, and verifies that they are gone.
+//! Terminates processes that an earlier daemon left, and verifies that they have exited.
 //!
-//! Attempts whose shim still answers are adopted instead. For the others, the shim is first asked to end its process tree, which
-//! it knows best. Then the remaining processes are killed until none is left. They are the recorded ones, their descendants, all
-//! members of the attempt's control group, and all with the attempt's directory in their environment. A process id alone is never
-//! killed: the process's start time must be the recorded one.
+//! Attempts whose shim still responds are adopted instead. For the others, the shim first gets a command to terminate its process
+//! tree, which it tracks most accurately. Then the remaining processes are killed until none is left. They are the recorded ones,
+//! their descendants, all members of the attempt's control group, and all with the attempt's directory in their environment. A
+//! process is never killed by its ID alone: its start time must match the recorded one.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ use crate::proc;
 use crate::shim::wire::{LINE_BYTES_MAX, Order, ProcessId, ShimState, ShimStatus, StartFile, line};
 use crate::store;
 
-/// Environment variable with the path of the attempt's directory. The program of a task and all that it starts inherit it, unless a
+/// Environment variable with the path of the attempt's directory. A task's program and its descendants inherit it, unless a
 /// process clears its environment.
 pub(crate) const MARKER: &str = "TASKD_ATTEMPT_DIR";
 
@@ -52,13 +52,13 @@ pub(crate) struct Leftover {
 }
 
 impl Leftover {
-    /// Cancels the attempt's start if its shim has not read the order to start yet. Reads from the disk which processes may
-    /// exist. Blocking.
+    /// Cancels the attempt's start if its shim has not read the start file yet. Reads from the disk which processes may exist.
+    /// Blocking.
     pub(crate) fn take(attempt: AttemptId, dir: PathBuf) -> io::Result<Self> {
         cancel_start(&dir)?;
-        // Read only after the cancellation: a shim writes its state, and then looks whether its start was cancelled.
+        // Read only after the cancellation: a shim writes its state, and then checks whether its start was canceled.
         let state: Option<ShimState> = store::read_whole(&dir.join(store::SHIM_STATE))?;
-        // After a restart of the machine, the recorded ids and start times can belong to other processes.
+        // After a restart of the machine, the recorded IDs and start times can belong to other processes.
         let state = state.filter(|state| state.boot == proc::boot_id());
         let (shim, tree) = state.map_or((None, None), |state| (Some(state.shim), state.tree));
         // Control groups do not survive a restart of the machine.
@@ -98,8 +98,8 @@ impl Leftover {
         }
     }
 
-    /// Asks the shim for the deadline of its process tree. Returns none if the shim does not answer within `within`, for example
-    /// because it is stopped or belongs to an old release. Blocking.
+    /// Queries the shim for the deadline of its process tree. Returns none if the shim does not respond within `within`, for
+    /// example because it is stopped or belongs to an old release. Blocking.
     pub(crate) fn ask_shim(&self, within: Duration) -> io::Result<Option<Adopted>> {
         let Some(shim) = self.shim.filter(|shim| proc::is_alive(*shim).unwrap_or(false)) else {
             return Ok(None);
@@ -119,7 +119,7 @@ impl Leftover {
                 0 => return Ok(None),
                 count => heard.extend_from_slice(&chunk[..count]),
             }
-            // Other reports can arrive before the answer.
+            // Other reports can arrive before the response.
             let whole = heard.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
             let mut lines = heard[..whole].split(|byte| *byte == b'\n');
             let status = lines.find_map(|line| serde_json::from_slice::<ShimStatus>(line).ok());
@@ -140,7 +140,7 @@ impl Leftover {
         }
     }
 
-    /// Sends the shim an order, if it listens. Blocks only briefly.
+    /// Sends the shim a command, if it is listening. Blocks only briefly.
     pub(crate) fn tell(&self, order: &Order) {
         if !self.is_intact {
             return;
@@ -155,17 +155,17 @@ impl Leftover {
     }
 }
 
-/// Cancels the start of an attempt. Returns true if no shim has read the order, and none will. Blocking; works even if this
+/// Cancels the start of an attempt. Returns true if no shim has read the start file, and none will. Blocking; works even if this
 /// process has no file descriptors left.
 pub(crate) fn cancel_start(dir: &Path) -> io::Result<bool> {
     match fs::rename(dir.join(store::START), dir.join(store::START_CANCELLED)) {
-        // On a read-only file system, a shim that has not read its order cannot write its state either, and exits.
+        // On a read-only file system, a shim that has not read the start file cannot write its state either, and exits.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
-        // Only a task that has started can have done that.
+        // Only a task that has started can have tampered with the directory.
         Err(error) if store::is_tampering(&error) => return Ok(false),
         renamed => store::ignore_absent(renamed)?,
     }
-    // A shim writes its state, and then looks whether its start was cancelled.
+    // A shim writes its state, and then checks whether its start was canceled.
     Ok(if_exists(dir.join(store::SHIM_STATE).symlink_metadata())?.is_none())
 }
 
@@ -283,7 +283,7 @@ pub(crate) fn connect(dir: &Path) -> io::Result<UnixStream> {
     at_socket(dir, UnixStream::connect)
 }
 
-/// Does `work` with the path of an attempt's socket. Works for long paths too.
+/// Calls `work` with the path of an attempt's socket. Supports paths above the length limit of sockets.
 fn at_socket<T>(dir: &Path, work: impl Fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
     let path = dir.join(store::SOCKET);
     if path.as_os_str().len() <= SOCKET_PATH_MAX {

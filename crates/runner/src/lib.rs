@@ -10,38 +10,38 @@
 //!
 //! # Invariants
 //!
-//! - A runner starts attempts only after it has observed the coordination service's epoch, and refuses starts with a lower epoch
-//!   than the highest seen, for another incarnation of this node, or under another grant than the present one.
-//! - An attempt is gone by its deadline: `send instant of the last answered heartbeat + fence_after + disconnect tolerance`, or the
-//!   end of the latest promise if that is later (ADR 25). The owner loop and the attempt's shim each enforce this without the other.
+//! - A runner starts attempts only after it has observed the coordination service's epoch, and rejects starts with a lower epoch
+//!   than the highest seen, for another incarnation of this node, or under a grant other than the current one.
+//! - An attempt stops by its deadline: `send time of the last acknowledged heartbeat + fence_after + disconnect tolerance`, or
+//!   the expiry of the latest promise if that is later (ADR 25). The owner loop and the attempt's shim enforce this
+//!   independently.
 //! - Neither a tolerance nor a promise extends the grant: without a leader, nothing starts.
 //! - A promise extends only attempts that were running when it was requested, and that have not lapsed when it arrives.
-//! - Suspended time counts toward a deadline, unless the node is alone on the roster. Without a daemon, a shim on such a node still
-//!   terminates its task after one fence and tolerance of running time.
-//! - A stop grace never outlasts the deadline. An attempt that is stopping is extended like any other, unless it is fenced: it has
-//!   lapsed, or a leader has rejected it while the node had no grant.
-//! - A runner that stops in order first tells a leader which attempts it had, so that the leader knows of all others that they never
-//!   started here.
-//! - An outcome is reported only when the whole process tree is gone, and repeated until a leader acknowledges it. Outcomes of
-//!   process tasks are in a file before their report, and so are those of work inside the daemon that has output. The file is synced
-//!   unless a leader acknowledges the outcome within 100 ms. Other outcomes are only in memory: if the daemon crashes, its successor
-//!   reports that incarnation as ended, and unacknowledged attempts count as lost.
-//! - An attempt that an earlier daemon left is adopted or ended before the node joins the cluster.
-//! - An attempt runs at most once on a node: a repeated start is answered from memory. Once the attempt has ended, such a start
-//!   is not accepted, so that a task that reuses an id never gets an earlier outcome.
+//! - Suspended time counts toward a deadline, unless the node is alone on the roster. Without a daemon, a shim on such a node
+//!   still terminates its task after one fence and tolerance of running time.
+//! - A stop grace never outlasts the deadline. An attempt that is stopping is extended like any other, unless it is fenced: it
+//!   has lapsed, or a leader has rejected it while the node had no grant.
+//! - A runner that stops gracefully first reports its attempts to a leader, so that the leader knows that no others started here.
+//! - An outcome is reported only when the whole process tree has exited, and repeated until a leader acknowledges it. Outcomes of
+//!   process tasks are written to a file before they are reported, as are those of work inside the daemon that has output. The
+//!   file is synced unless a leader acknowledges the outcome within 100 ms. Other outcomes are only in memory: if the daemon
+//!   crashes, its successor reports that incarnation as terminated, and unacknowledged attempts count as lost.
+//! - An attempt that an earlier daemon left is adopted or terminated before the node joins the cluster.
+//! - An attempt runs at most once on a node: a repeated start is recognized from memory. Once the attempt has finished, such a
+//!   start is not accepted, so that a task that reuses an ID never gets an earlier outcome.
 //! - A node that has reported an attempt as unknown never runs it, even after a crash.
-//! - An accepted command begins within 8 s, or its start is withdrawn and it never begins. A hung disk cannot prevent that.
+//! - An accepted command starts within 8 s, or its start is withdrawn and it never runs. This holds even if the disk hangs.
 //! - A fault of the node never counts as the task's: the module `fault` attributes each failure, and the node accepts no work
 //!   until a check has succeeded.
 //! - Files that a task leaves are removed in the background, never across a mount or a link, and never fail a boot.
 //! - With an archive, stored output is removed before it is archived only at the limit of bytes or of waiting attempts, and is
 //!   then counted in a gap. No attempt waits for the archive.
-//! - Absent on purpose: any knowledge of the coordination service, of queues, retries and placement.
+//! - Deliberately absent: any knowledge of the coordination service, queues, retries and placement.
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence`, `deadline` and `ledger`
 //! (its decisions without IO), `suspend`, `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the
-//! process that supervises a task), `fault`, `fitness` and `check` (problems of the node itself), `users`, `secrets`, `isolation`,
-//! `pids`, `cgroup`, `limits`, `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
+//! process that supervises a task), `fault`, `fitness` and `check` (node health), `users`, `secrets`, `isolation`, `pids`,
+//! `cgroup`, `limits`, `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
 //! `workspaces` (directories of runs), `trash` and `space` (removal of files, and a full disk).
 
 mod adopt;

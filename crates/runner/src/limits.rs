@@ -7,8 +7,8 @@
 //! └─ taskd-…           a task with limits
 //! ```
 //!
-//! The kernel distributes memory only below a group that has no processes. So the daemon must be in a subgroup of its unit from
-//! its very start: if it moved there by itself, systemd could not start it again while tasks run.
+//! The kernel distributes memory only below a group that has no processes, so the daemon must be started in a subgroup of its
+//! unit. If it moved itself there, systemd could not restart it while tasks run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +34,7 @@ pub(crate) struct Limits {
     lacking: BTreeMap<Ability, String>,
 }
 
-/// The ability to enforce each limit, with the kernel's controller that it needs.
+/// The capability for each limit, with the cgroup controller that it requires.
 const CONTROLLERS: [(Ability, &str); 3] =
     [(Ability::Memory, "memory"), (Ability::Cpu, "cpu"), (Ability::Processes, "pids")];
 
@@ -45,7 +45,7 @@ impl Limits {
         Self { parent: None, lacking: lacking.into() }
     }
 
-    /// Finds out which limits this process can enforce, without changing anything. For `dir` see [`Parent::find`]. Blocking.
+    /// Determines which limits this process can enforce, without changing anything. For `dir` see [`Parent::find`]. Blocking.
     pub(crate) fn find(dir: &Path) -> Self {
         match cgroup::own().and_then(|own| above(&own, dir)) {
             Ok((parent, lacking)) => Self { parent: Some(parent), lacking },
@@ -119,7 +119,7 @@ fn clear(unit: &Path) -> io::Result<()> {
         }
         let own = cgroup::own().map_err(io::Error::other)?;
         for pid in there.lines() {
-            // An error mostly means that the process has ended meanwhile.
+            // An error usually means that the process has exited meanwhile.
             let _ = cgroup::write(&own.join("cgroup.procs"), pid);
         }
     }

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use proto::AttemptId;
 use proto::leader::{Heartbeat, HeartbeatReply, NotLeading, OutcomeReport};
 
-/// Connection to the present leader, whichever node that is. Calls can overlap, and are dropped when they take too long.
+/// Connection to the current leader, whichever node that is. Calls can overlap, and are dropped when they take too long.
 pub trait LeaderLink: Debug + Send + Sync {
     /// Sends a heartbeat to the leader.
     fn heartbeat(&self, beat: Heartbeat) -> BoxFuture<'_, Result<HeartbeatReply, LinkError>>;
@@ -14,10 +14,10 @@ pub trait LeaderLink: Debug + Send + Sync {
     /// Sends outcomes to the leader. Returns the attempts whose outcomes the leader has stored durably.
     fn outcomes(&self, report: OutcomeReport) -> BoxFuture<'_, Result<Vec<AttemptId>, LinkError>>;
 
-    /// Resolves when the leader may have changed; the runner then sends a heartbeat at once.
+    /// Resolves when the leader may have changed; the runner then sends a heartbeat immediately.
     fn changed(&self) -> BoxFuture<'_, ()>;
 
-    /// Returns false if there is no leader and none is likely to come soon. A runner that stops then does not wait for one.
+    /// Returns false if there is no leader and none is expected soon. A stopping runner then does not wait for one.
     fn is_expected(&self) -> bool {
         true
     }
@@ -29,10 +29,10 @@ pub enum LinkError {
     /// The node knows of no leader.
     #[error("there is no leader")]
     NoLeader,
-    /// The node that was called does not lead.
+    /// The node that was called is not the leader.
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
-    /// The leader could not be reached, or did not answer in time.
+    /// The leader could not be reached, or did not respond in time.
     #[error("cannot reach the leader: {0}")]
     Unreachable(String),
 }

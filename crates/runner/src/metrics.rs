@@ -1,4 +1,4 @@
-//! What a runner counts.
+//! The runner's metrics.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 
-/// Number of kinds of tasks that are counted apart, besides those that this node runs.
+/// Number of task kinds that get their own label value, in addition to those that this node runs.
 const KINDS_MAX: usize = 32;
 
 /// Bounds of the buckets for the duration of an attempt, in seconds: from 10 ms to a day.
 const ATTEMPT: &[f64] = &[0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0, 14_400.0, 86_400.0];
 
-/// Ends of attempts, as they are counted.
+/// The result of an attempt, as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum End {
@@ -44,7 +44,7 @@ impl From<&AttemptEnd> for End {
     }
 }
 
-/// Counters of a runner. Clones count together, and the default counts for nobody.
+/// Counters of a runner. Clones share their values, and the default is not exported.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     ended: ByName<ByValue<End>>,

@@ -17,7 +17,7 @@ use crate::{LeaderLink, Metrics, Retention, Services};
 /// The longest time between SIGTERM and SIGKILL before a fence. Attempts are terminated this long before their deadline, so a
 /// longer time would shorten the outage that they survive.
 const FENCE_GRACE_MAX: Duration = Duration::from_secs(2);
-/// The longest time between SIGTERM and SIGKILL. It bounds the time for which a cancelled attempt occupies its slot.
+/// The longest time between SIGTERM and SIGKILL. It bounds the time for which a canceled attempt occupies its slot.
 const STOP_GRACE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Configuration of a runner. [`Options::new`] has defaults for all fields but the required ones.
@@ -27,9 +27,9 @@ pub struct Options {
     pub node: NodeId,
     /// Address on which the node's RPC services listen.
     pub address: String,
-    /// The daemon's present incarnation, drawn at random when it starts.
+    /// The daemon's current incarnation, chosen at random when it starts.
     pub incarnation: Incarnation,
-    /// Id of the machine. Two machines have different ids even if one of them runs from a copy of the other's disk.
+    /// ID of the machine. Two machines have different IDs even if one of them runs from a copy of the other's disk.
     pub machine_id: String,
     /// The machine's current boot. If this is not set, the runner reads it from the operating system.
     pub boot: Option<Boot>,
@@ -43,8 +43,8 @@ pub struct Options {
     pub services: Services,
     /// The command that starts a shim, the process that supervises the processes of a task.
     pub shim: ShimProgram,
-    /// Executes [`shim`](Self::shim) once, and forks all shims from that process. Otherwise each shim loads the program anew, which
-    /// takes several times as long and more memory.
+    /// Executes [`shim`](Self::shim) once, and forks all shims from that process. Otherwise each shim loads the binary again,
+    /// which takes several times as long and more memory.
     pub fork_shims: bool,
     /// Upper bound on the stored output of one attempt, in bytes.
     pub output_bytes_max: u64,
@@ -59,9 +59,9 @@ pub struct Options {
     pub kill_grace: Duration,
     /// Interval between two heartbeats.
     pub heartbeat: Duration,
-    /// Upper bound on the time that a boot spends on ending the processes of an earlier daemon.
+    /// Upper bound on the time that a boot spends terminating the processes of an earlier daemon.
     pub leftovers_deadline: Duration,
-    /// Adopts running attempts of an earlier daemon whose shims still answer, instead of ending them.
+    /// Adopts running attempts of an earlier daemon whose shims still respond, instead of terminating them.
     pub adopt: bool,
     /// Isolation of tasks in PID namespaces.
     pub pid_namespace: PidNamespace,
@@ -69,8 +69,8 @@ pub struct Options {
     pub machine_processes: bool,
     /// Puts tasks without a PID namespace into a control group (version 2), if the daemon's own group is delegated to its user.
     pub control_groups: bool,
-    /// User as whom commands run that name nobody, by name or number; none = the daemon's user. While the machine does not know
-    /// the user, or the daemon may not change users, the node takes no tasks.
+    /// Default user for commands, by name or ID; none = the daemon's user. While the user does not exist on the machine, or the
+    /// daemon may not switch users, the node accepts no tasks.
     pub user: Option<String>,
     /// Gives a command that runs as [`user`](Self::user), or as a user that its task names, that user's supplementary groups.
     pub supplementary_groups: bool,
@@ -78,7 +78,7 @@ pub struct Options {
     pub withheld_variables: Vec<String>,
     /// Directory with a file for each secret that commands can get; none = commands get no secrets.
     pub secrets: Option<PathBuf>,
-    /// Seed of the names of directories that only their task may know; none = drawn from the operating system.
+    /// Seed for the directory names that must be known only to their task; none = seeded by the operating system.
     pub seed: Option<[u8; 32]>,
     /// Clock of the runner. Must be CLOCK_BOOTTIME if there are process tasks, since their shims read that clock themselves.
     pub clock: SharedClock,
@@ -86,13 +86,13 @@ pub struct Options {
     pub leader: Arc<dyn LeaderLink>,
     /// Access to failsafe mode, which keeps attempts running while no leader responds; disabled by default.
     pub failsafe: Option<promises::Access>,
-    /// Callback for work inside the daemon that has not ended by its deadline, after which another node may run the task too.
+    /// Callback for work inside the daemon that has not stopped by its deadline, after which another node may run the task too.
     pub exit_policy: Option<ExitPolicy>,
     /// Detects futures that block their thread; disabled by default.
     pub pulse: StallDetector,
     /// Fault injection for tests; disabled by default.
     pub drill: Failpoints,
-    /// Counters of the runner; by default nobody reads them.
+    /// Counters of the runner; not exported by default.
     pub metrics: Metrics,
 }
 
@@ -151,7 +151,7 @@ impl Options {
     /// Checks the options against every limit.
     ///
     /// # Errors
-    /// Returns the first limit that is exceeded; the message says what to do about it.
+    /// Returns the first limit that is exceeded; the message states the valid range.
     pub fn check(&self) -> Result<(), InvalidOptions> {
         let refuse = |message: &str| Err(InvalidOptions(message.to_owned()));
         if self.slots == 0 || self.slots > 100_000 {
@@ -193,7 +193,7 @@ pub struct ShimProgram {
     pub args: Vec<String>,
 }
 
-/// Isolation of tasks in PID namespaces. When the first process of a namespace ends, the kernel ends all others.
+/// Isolation of tasks in PID namespaces. When the first process of a namespace exits, the kernel kills all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PidNamespace {
     /// Each task gets a PID namespace where the kernel permits that, otherwise a control group or a process group.
@@ -203,9 +203,9 @@ pub enum PidNamespace {
     Never,
 }
 
-/// Callback for work inside the daemon that has not ended by its deadline. It gets the reason as a text and must end the process,
-/// because another node may run the task from then on. The library never ends its process by itself. Process tasks never cause
-/// this call: their shims enforce the deadline even without the daemon.
+/// Callback for work inside the daemon that has not stopped by its deadline. It receives the reason and must terminate the
+/// process, because another node may run the task from then on. The library itself never terminates its process. Process tasks
+/// never cause this call: their shims enforce the deadline even without the daemon.
 #[derive(Clone)]
 pub struct ExitPolicy(Arc<dyn Fn(&str) + Send + Sync>);
 

@@ -1,4 +1,4 @@
-//! The runner's phases. Each phase owns what exists only in it.
+//! The runner's phases. Each phase owns the resources that exist only in that phase.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use proto::{AttemptId, Incarnation};
 
 pub use machine::{Booting, Draining, EDGES, Edge, MERMAID, Phase, PhaseId, Runner, Running, Stopped};
 
-/// The runner's owner loop while it runs, with the only means to end it.
+/// The running owner loop, with the only handle that can stop it.
 #[derive(Debug)]
 struct Core {
     incarnation: Incarnation,
     handle: Handle,
     mode: watch::Sender<Mode>,
-    /// Handle of the loop. Dropping it aborts the loop; the shims then end their process trees at their deadlines.
+    /// Handle of the loop. Dropping it aborts the loop; the shims then terminate their process trees at their deadlines.
     owner: OwnerLoop<Report>,
     clock: SharedClock,
     failpoints: Failpoints,
@@ -37,21 +37,21 @@ impl Core {
     }
 }
 
-/// Result of a stopped runner: what it left behind.
+/// The work that was unfinished when a runner stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Number of outcomes that no leader has acknowledged. The outcomes of commands are on disk, and are reported after the next start.
     pub undelivered: usize,
-    /// Attempts that could not be ended in time. Their shims enforce their deadlines, and the next boot ends them first.
+    /// Attempts that could not be terminated in time. Their shims enforce their deadlines, and the next boot handles them first.
     pub abandoned: Vec<AttemptId>,
     /// Attempts that continue, as requested, until the next incarnation adopts them.
     pub left: Vec<AttemptId>,
-    /// True if the owner loop crashed or could not be ended, so that its attempts may still run.
+    /// True if the owner loop crashed or could not be stopped, so that its attempts may still run.
     pub aborted: bool,
 }
 
 impl Report {
-    /// Returns true if nothing runs any more except attempts that were left on purpose.
+    /// Returns true if no attempts are running except those that were deliberately left.
     pub fn is_clean(&self) -> bool {
         !self.aborted && self.abandoned.is_empty()
     }
@@ -133,15 +133,14 @@ mod machine {
             Self { phase: Booting { options } }
         }
 
-        /// Takes over the runner's directory, ends or adopts what an earlier daemon left, and starts to serve.
+        /// Takes over the runner's directory, terminates or adopts the attempts of an earlier daemon, and starts to serve.
         ///
         /// # Errors
-        /// Fails if the directory cannot be taken over, or if the boot is cancelled. Everything that it started is undone by
-        /// then.
+        /// Fails if the directory cannot be taken over, or if the boot is canceled. Everything that it started is undone by then.
         ///
         /// # Cancel safety
-        /// Cancel the boot through `cancel`. Dropping the future leaves nothing running, but the directory becomes free only
-        /// after the last disk access.
+        /// Cancel the boot through `cancel`. Dropping the future leaves nothing running, but the directory is unlocked only after
+        /// the last disk access.
         #[edge(to = Running, fails = BootFailure)]
         pub async fn boot(self, cancel: CancellationToken) -> Result<Runner<Running>, BootFailure> {
             let core = start(self.phase.options, cancel).await?;
@@ -166,8 +165,8 @@ mod machine {
     }
 
     impl Runner<Draining> {
-        /// Ends every attempt with SIGTERM, a grace period and SIGKILL, reports the outcomes if a leader answers, and stops the
-        /// runner, all `within` the given time.
+        /// Terminates every attempt with SIGTERM, a grace period and SIGKILL, reports the outcomes if a leader responds, and
+        /// stops the runner, all `within` the given time.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Runner<Stopped> {
             let report = finish(self.phase.core, within, false).await;
@@ -175,8 +174,8 @@ mod machine {
         }
 
         /// Stops the runner `within` the given time, but lets process tasks continue under their shims, which the next boot
-        /// adopts. Work inside the daemon is ended. The processes may run until the deadline from the last answered heartbeat;
-        /// [`Handle::prepare_to_leave`] asks for a later one.
+        /// adopts. Work inside the daemon is terminated. The processes may run until the deadline from the last acknowledged
+        /// heartbeat; [`Handle::prepare_to_leave`] requests a later one.
         #[edge(to = Stopped)]
         pub async fn leave(self, within: Duration) -> Runner<Stopped> {
             let report = finish(self.phase.core, within, true).await;
@@ -185,7 +184,7 @@ mod machine {
     }
 
     impl Runner<Stopped> {
-        /// Returns what the runner left behind.
+        /// Returns the work that was unfinished when the runner stopped.
         pub fn report(&self) -> &Report {
             &self.phase.report
         }

@@ -1,6 +1,6 @@
-//! Process information from `/proc`. A process is identified by its id and start time, since ids are reused.
+//! Process information from `/proc`. A process is identified by its ID and start time, since IDs are reused.
 //!
-//! Callers need to know that a process is *gone*. So a failed read, for example without a free file descriptor, is an error and
+//! Callers need proof that a process has *exited*, so a failed read, for example without a free file descriptor, is an error and
 //! never an empty result.
 
 use std::collections::{HashMap, HashSet};
@@ -42,7 +42,7 @@ pub(crate) fn is_alive(id: ProcessId) -> io::Result<bool> {
     Ok(row(Path::new("/proc"), id.pid)?.is_some_and(|row| row.id == id && !row.dead))
 }
 
-/// Returns a pidfd, a descriptor that becomes readable when the process ends. None if the process has ended already, or if the
+/// Returns a pidfd, a descriptor that becomes readable when the process exits. None if the process has already exited, or if the
 /// kernel has no pidfds.
 pub(crate) fn pin(id: ProcessId) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = rustix::process::Pid::from_raw(id.pid) else { return Ok(None) };
@@ -92,11 +92,11 @@ pub(crate) fn descendants(roots: &[i32], table: &[Row]) -> Vec<ProcessId> {
     found
 }
 
-/// Returns the environment with which a process was started: `NAME=value` entries, each ended by a NUL byte. Empty for a process
-/// that is gone, or belongs to another user.
+/// Returns the environment with which a process was started: NUL-terminated `NAME=value` entries. Empty for a process that has
+/// exited, or belongs to another user.
 ///
-/// Returns none while the process is executing another program: for a moment it has neither the old nor the new environment. This
-/// is common right after a child was started.
+/// Returns none while the process is in `exec`: for a moment it has neither the old nor the new environment. This is common right
+/// after a child was started.
 pub(crate) fn environment(pid: i32) -> io::Result<Option<Vec<u8>>> {
     environment_in(Path::new("/proc"), pid)
 }
@@ -107,7 +107,7 @@ fn environment_in(proc: &Path, pid: i32) -> io::Result<Option<Vec<u8>>> {
     if !shown.is_empty() {
         return Ok(Some(shown));
     }
-    // A thread that has ended shows no environment, even if other threads of the process still run.
+    // A thread that has exited shows no environment, even if other threads of the process still run.
     for thread in unless_hidden(fs::read_dir(process.join("task")))?.into_iter().flatten() {
         let Some(thread) = unless_hidden(thread)? else { continue };
         let shown = unless_hidden(fs::read(thread.path().join("environ")))?.unwrap_or_default();
@@ -123,7 +123,7 @@ fn environment_in(proc: &Path, pid: i32) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(unless_hidden(fs::read(process.join("environ")))?.unwrap_or_default()))
 }
 
-/// Turns the error for a process that is gone or not visible into none.
+/// Converts the error for a process that has exited or is hidden into none.
 fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
@@ -131,18 +131,18 @@ fn unless_hidden<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns the name of a process; none if it is gone or hidden.
+/// Returns the name of a process; none if it has exited or is hidden.
 pub(crate) fn name(pid: i32) -> Option<String> {
     let name = fs::read(format!("/proc/{pid}/comm")).ok()?;
     Some(String::from_utf8_lossy(&name).trim().to_owned())
 }
 
-/// Lists processes for a message: "process 7 (sleep, of user root)". A long list ends with the number of processes left out.
+/// Lists processes for a message: "process 7 (sleep, user root)". A long list ends with the number of omitted processes.
 pub(crate) fn names(processes: &[ProcessId]) -> String {
     let name = |id: &ProcessId| {
         let dir = Path::new("/proc").join(id.pid.to_string());
         let command = name(id.pid).unwrap_or_default();
-        // Shows the user's id, not the name: a look-up in a remote directory service could block.
+        // Show the user's ID, not the name: a lookup in a remote directory service could block.
         let user = fs::metadata(&dir).map_or_else(|_| "?".to_owned(), |dir| dir.uid().to_string());
         let user = if user == "0" { "root" } else { &user };
         format!("process {} ({command}, user {user})", id.pid)
@@ -154,7 +154,7 @@ pub(crate) fn names(processes: &[ProcessId]) -> String {
     names.join(", ")
 }
 
-/// Sends a signal to this process. Does nothing if the process has ended, even if a later process has the same id.
+/// Sends a signal to this process. Does nothing if the process has exited, even if a later process has the same ID.
 pub(crate) fn signal_exactly(id: ProcessId, signal: Signal) -> io::Result<()> {
     let Some(pid) = rustix::process::Pid::from_raw(id.pid) else { return Ok(()) };
     // Pins the process that has the id now, so that the id cannot be reused between the check and the signal.
@@ -205,7 +205,7 @@ fn parse(pid: i32, stat: &str) -> Option<Row> {
     // The number of threads is field 20.
     let threads: u32 = fields.nth(10)?.parse().ok()?;
     let started = fields.nth(1)?.parse().ok()?;
-    // A process whose first thread has ended looks like a zombie, even while its other threads run.
+    // A process whose main thread has exited appears as a zombie, even while its other threads run.
     Some(Row {
         id: ProcessId { pid, started },
         parent,

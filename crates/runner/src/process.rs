@@ -1,4 +1,4 @@
-//! Supervision of a process task by the daemon: starts its shim, sends it orders, and reads the outcome that it records.
+//! Supervision of a process task by the daemon: starts its shim, sends it commands, and reads the outcome that it records.
 
 mod outcome;
 mod supervision;
@@ -62,7 +62,7 @@ pub(crate) struct Shims {
     pub(crate) pid_namespace: bool,
     /// Positions at which the process ids in the tasks' PID namespaces begin.
     pub(crate) pids: Positions,
-    /// User as whom commands run that name nobody; none = the daemon's user.
+    /// Default user for commands; none = the daemon's user.
     pub(crate) user: Option<String>,
     /// True if a command that changes its user gets that user's supplementary groups.
     pub(crate) supplementary_groups: bool,
@@ -84,7 +84,7 @@ pub(crate) struct ProcessParams {
     pub(crate) process: Process,
     pub(crate) task_options: TaskOptions,
     pub(crate) secrets: Wanted,
-    /// Name, from [`private_name`], of what belongs to the task's user.
+    /// The name, from [`private_name`], of the directory that belongs to the task's user.
     pub(crate) private_name: String,
     pub(crate) run_timeout_ms: Option<u64>,
     pub(crate) progress_timeout_ms: Option<u64>,
@@ -109,7 +109,7 @@ struct Input {
     inputs: Option<String>,
 }
 
-/// Runs an attempt until its whole process tree is gone.
+/// Runs an attempt until its whole process tree has exited.
 pub(crate) async fn run(
     shims: Arc<Shims>,
     attempt: AttemptId,
@@ -135,7 +135,7 @@ pub(crate) async fn run(
     let clock = Arc::clone(&control.clock);
     let mut acquiring = std::pin::pin!(Arc::clone(&shims.starting).acquire_owned());
     let permit = loop {
-        // A queue that moves is no sign of a hung disk.
+        // As long as other shims are launched, a long wait does not indicate a hung disk.
         let before = shims.launched.load(Ordering::Relaxed);
         tokio::select! {
             biased;
@@ -234,7 +234,7 @@ pub(crate) async fn run(
             // The thread retains the permit if the start is withdrawn, which bounds the threads that a hung disk blocks.
             let _permit = permit;
             if let Some(user) = user {
-                // Only operators may name another user than the general one.
+                // Only operators may specify a user other than the default.
                 order.task.stage.trusts_cwd |= shims.user.as_ref() != Some(&user);
                 if let Err(error) = order.task.become_user(&user, shims.supplementary_groups) {
                     let fault = Fault::own(format!("run a command as user {user:?}"), &error);
@@ -264,7 +264,7 @@ pub(crate) async fn run(
         }
         Err((fault, problem)) => {
             tracing::warn!(%attempt, "this node {}; returning the attempt to the leader", fault.words);
-            // The shim may have started before the failure. Then its process tree must be ended first.
+            // The shim may have started before the failure. Then its process tree must be terminated first.
             if !leftovers::cancel_start(&dir).unwrap_or(false) {
                 kill_all(&shims.store, attempt).await;
             }
@@ -277,7 +277,7 @@ pub(crate) async fn run(
     follow(&shims, attempt, shim, link, &reports, &mut control, Some(start_by)).await
 }
 
-/// Supervises a shim until it has ended or its start was withdrawn, and returns the attempt's result.
+/// Supervises a shim until it has exited or its start was withdrawn, and returns the attempt's result.
 pub(crate) async fn follow(
     shims: &Shims,
     attempt: AttemptId,
@@ -310,7 +310,7 @@ fn launch(
     let pool = if order.pid_namespace { Pool::WithNamespace } else { Pool::WithoutNamespace };
     let prepared = prepare(shims, dir, order, input);
     if !claim.take() {
-        // The attempt's end was reported meanwhile, possibly before the directory existed.
+        // The attempt's outcome was reported meanwhile, possibly before the directory existed.
         let _ = shims.store.forget(attempt);
         return Err(Fault::stalled(shims.store.root(), START_TIMEOUT));
     }
@@ -361,7 +361,7 @@ fn prepare(
     store::write_new(&dir.join(store::START), &order)?;
     let listener = leftovers::listen(dir)?;
     if hidden && (order.task.uses_attempt_dir() || order.task.context.is_some()) {
-        // The task names its files by their whole path. Everything else in here stays closed to it.
+        // The task accesses its files by absolute path. Everything else in this directory stays inaccessible to it.
         fs::set_permissions(dir.join(store::SOCKET), Permissions::from_mode(0o600))?;
         store::let_through(dir);
     }
@@ -371,19 +371,19 @@ fn prepare(
     Ok((listener, link))
 }
 
-/// Draws a name that nobody can guess: 65 random bits. Short, since the address of a socket below it has 107 bytes at most.
+/// Generates an unguessable name with 65 random bits. It is short because a socket path below it is limited to 107 bytes.
 pub(crate) fn private_name(random: &mut StdRng) -> String {
     Alphanumeric.sample_string(random, 11)
 }
 
 impl Task {
-    /// Moves the files that belong to the task's user to a name below `work/` that other tasks of the same user do not know, though
-    /// they can learn the attempt's id and so its directory `dir`. `work/` itself cannot be listed, and every release removes it
-    /// with all that it contains.
+    /// Moves the files that belong to the task's user to a name below `work/` that other tasks of the same user do not know,
+    /// though they can learn the attempt's ID and therefore its directory `dir`. `work/` itself cannot be listed, and every
+    /// release removes it recursively.
     ///
-    /// This keeps apart what is on disk. Processes of one user can always read each other's memory, environment, working directory
-    /// and open files, unless PID namespaces hide them from each other. Tasks that must not trust each other even without
-    /// namespaces need users of their own.
+    /// This isolates only the files on disk. Processes of one user can always read each other's memory, environment, working
+    /// directory and open files, unless PID namespaces hide them from each other. Mutually untrusted tasks without namespaces
+    /// need separate users.
     fn hide(&mut self, dir: &Path, name: &str) {
         let work = dir.join(store::WORK);
         if self.uses_attempt_dir() {

@@ -1,10 +1,10 @@
-//! Attempts whose output clients are reading, so that retention does not remove it under them.
+//! Tracks the attempts whose output clients are reading, so that retention does not remove it during the read.
 
 use std::collections::BTreeMap;
 
 use proto::AttemptId;
 
-/// Time for which output is protected after a read, in milliseconds. Clients that are blocked read nothing every five seconds.
+/// Time for which output is protected after a read, in milliseconds. Blocked clients send a zero-length read every five seconds.
 const HOLD_MS: u64 = 60_000;
 
 /// Upper bound on the protected attempts, which are stored in addition to the configured number.
@@ -13,15 +13,15 @@ const ATTEMPTS_MAX: usize = 1_024;
 /// Kind of a read of output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
-    /// The client reads a part of the output, and will ask for more.
+    /// The client reads a part of the output, and will request more.
     Part,
     /// The client reads the end of the output.
     Last,
-    /// The client reads nothing, because it is blocked. Another client's last read does not end this protection.
+    /// The client is blocked and reads nothing. Another client's last read does not cancel this protection.
     Paused,
 }
 
-/// Times until which an attempt's output is protected, in milliseconds since 1970.
+/// Times until which an attempt's output is protected, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Until {
     reading_ms: u64,
@@ -48,7 +48,7 @@ impl Readers {
         }
     }
 
-    /// Ends the protection of output that is no longer being read.
+    /// Removes the protection of output that is no longer being read.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         self.attempts.retain(|_, until| until.reading_ms.max(until.paused_ms) > now_ms);
     }

@@ -1,5 +1,5 @@
-//! Refusals: attempts that this node has reported as unknown or gone, and must never run. If their start was delayed on its way,
-//! it is refused. They are written to disk before the answer is sent, if the disk accepts it.
+//! Rejected attempts: those that this node has reported as unknown, and must never run. A delayed start of such an attempt is
+//! rejected. They are written to disk before the response is sent, unless the write fails or times out.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::{self, File};
@@ -13,22 +13,22 @@ use proto::AttemptId;
 
 use crate::store::parse;
 
-/// Upper bound on the refused attempts per file. The two newest files are kept. A start that is too old to be in them names an
-/// earlier incarnation of this node, and is refused for that reason.
+/// Upper bound on the rejected attempts per file. The two newest files are kept. A start that is too old to be in them names an
+/// earlier incarnation of this node, and is rejected for that reason.
 const ENTRIES_MAX: usize = 32_768;
 
-/// Attempts that this node must never start, because it has reported them as unknown or gone.
+/// Attempts that this node must never start, because it has reported them as unknown.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     known: HashSet<AttemptId>,
-    /// The refused attempts that are on disk.
+    /// The rejected attempts that are on disk.
     durable: HashSet<AttemptId>,
     order: VecDeque<AttemptId>,
     log: Arc<Log>,
 }
 
 impl Refusals {
-    /// Reads the refused attempts from their files in `dir`.
+    /// Reads the rejected attempts from their files in `dir`.
     pub(crate) fn load(dir: &Path) -> io::Result<Self> {
         let log = Log { dir: dir.to_owned(), count: Mutex::new(0) };
         let (previous, current) = (entries(&log.previous())?, entries(&log.current())?);
@@ -42,8 +42,8 @@ impl Refusals {
         self.known.contains(&attempt)
     }
 
-    /// Refuses these attempts from now on. Returns the disk write that records them, to be run outside of the owner loop before
-    /// the refusal is reported; none if all of them are on disk already.
+    /// Rejects these attempts from now on. Returns the disk write that records them, to be run outside the owner loop before the
+    /// rejection is reported; none if all of them are already on disk.
     pub(crate) fn add(
         &mut self,
         attempts: &[AttemptId],
@@ -62,7 +62,7 @@ impl Refusals {
         (!write.is_empty()).then_some(move || log.append(&write))
     }
 
-    /// Records that these attempts are on disk, so that the next refusal does not write them again.
+    /// Records that these attempts are on disk, so that the next rejection does not write them again.
     pub(crate) fn written(&mut self, attempts: &[AttemptId]) {
         let known = &self.known;
         self.durable.extend(attempts.iter().filter(|attempt| known.contains(attempt)));
@@ -92,7 +92,7 @@ impl Log {
             *count = 0;
         }
         let mut file = File::options().create(true).append(true).mode(0o600).open(self.current())?;
-        // The leading line break ends an earlier line that was only partly written.
+        // The leading line break terminates an earlier line that was only partly written.
         let lines = attempts.iter().map(|attempt| format!("{attempt}\n"));
         let text: String = std::iter::once("\n".to_owned()).chain(lines).collect();
         file.write_all(text.as_bytes())?;
@@ -108,7 +108,7 @@ impl Log {
 
 fn entries(path: &Path) -> io::Result<Vec<AttemptId>> {
     match fs::read(path) {
-        // Lines that a crash truncated or damaged can be skipped: their refusal was never reported.
+        // Lines that a crash truncated or damaged can be skipped: their rejection was never reported.
         Ok(text) => Ok(String::from_utf8_lossy(&text).lines().filter_map(parse).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),

@@ -1,8 +1,8 @@
 //! Secrets of commands: files of the node whose content becomes an environment variable.
 //!
-//! The daemon only lists the names, so that leaders know which node has which secret. The process that a command's program
-//! replaces reads the content, right before that. The shim also reads it if it has to mask the output, and is then not reused.
-//! No other process, file or message ever holds it.
+//! The daemon only lists the names, so that leaders know which node has which secret. The task's process reads the content
+//! immediately before it executes the command's program. The shim also reads it if it has to mask the output, and is then not
+//! reused. No other process, file or message ever contains it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -24,10 +24,10 @@ use crate::fault::{Fault, Step};
 pub(crate) const BYTES_MAX: u64 = 64 * 1024;
 /// Upper bound on the secrets that a node offers, because each heartbeat lists them.
 const LISTED_MAX: usize = 128;
-/// Upper bound on the entries of the directory that are looked at.
+/// Upper bound on the directory entries that are scanned.
 const ENTRIES_MAX: usize = 4096;
-/// Interval between two looks at the directory. Shorter than the time after which a leader fails a task that no node can run, so
-/// that a new secret can be used at once.
+/// Interval between two scans of the directory. Shorter than the time after which a leader fails a task that no node can run, so
+/// that a new secret can be used immediately.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The secrets that this node offers.
@@ -36,7 +36,7 @@ pub(crate) struct Secrets {
     dir: Option<PathBuf>,
     listed: Listed,
     look_at: Option<Instant>,
-    /// Files about which the log has warned.
+    /// Files for which a warning was logged.
     warned: BTreeSet<String>,
 }
 
@@ -45,14 +45,14 @@ pub(crate) struct Secrets {
 pub(crate) struct Listed {
     /// Names of the secrets.
     names: BTreeSet<String>,
-    /// Those of them that every user of the machine can read.
+    /// The secrets that are world-readable.
     exposed: BTreeSet<String>,
-    /// The reason why a file is not in the list, with a remedy.
+    /// The reason why a file is not in the list, with a hint.
     why_not: String,
 }
 
 impl Secrets {
-    /// Creates an empty list. The directory still has to be looked at.
+    /// Creates an empty list. The directory has yet to be scanned.
     pub(crate) fn new(dir: Option<PathBuf>, now: Instant) -> Self {
         let why_not = match &dir {
             Some(dir) => format!("{} has not been scanned yet", dir.display()),
@@ -67,13 +67,13 @@ impl Secrets {
         self.look_at
     }
 
-    /// Returns the directory to look at now, if it is time. Pass its [`list`] to [`looked_up`](Self::looked_up).
+    /// Returns the directory if a scan is due. Pass its [`list`] to [`looked_up`](Self::looked_up).
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<PathBuf> {
         self.look_at.take_if(|at| now >= *at)?;
         self.dir.clone()
     }
 
-    /// Stores what the directory contains. Returns true if that has changed. Warns once of each file that everybody can read.
+    /// Stores the result of a scan. Returns true if it has changed. Logs one warning for each world-readable file.
     pub(crate) fn looked_up(&mut self, now: Instant, listed: Listed) -> bool {
         self.look_at = Some(now + LOOK_INTERVAL);
         let new: Vec<_> = listed.exposed.difference(&self.warned).cloned().collect();
@@ -85,13 +85,14 @@ impl Secrets {
         std::mem::replace(&mut self.listed, listed.clone()) != listed
     }
 
-    /// Returns what the node tells leaders, in the form of [abilities](proto::runner::Capacity::abilities).
+    /// Returns the secrets as the node reports them to leaders, in the form of
+    /// [capabilities](proto::runner::Capacity::abilities).
     pub(crate) fn abilities(&self) -> impl Iterator<Item = (String, String)> {
         let names = self.listed.names.iter().map(|name| (secret::ability(name), String::new()));
         names.chain([(secret::FLAG.to_owned(), self.listed.why_not.clone())])
     }
 
-    /// Returns the files that a command gets. The error says why it cannot get any.
+    /// Returns the files that a command gets, or the reason why it cannot get any.
     pub(crate) fn wanted(&self, files: BTreeMap<String, String>, node: &str) -> Result<Wanted, String> {
         match &self.dir {
             _ if files.is_empty() => Ok(Wanted::default()),
@@ -116,7 +117,7 @@ pub(crate) fn list(dir: &Path) -> Listed {
     let passable = fs::metadata(dir).is_ok_and(|dir| readable(&dir, 0o001));
     for entry in entries.take(ENTRIES_MAX).flatten() {
         let Ok(name) = entry.file_name().into_string() else { continue };
-        // Not that of the entry itself: secrets are often links to a newer version.
+        // Follow symbolic links: a secret is often a link to its latest version.
         let metadata = fs::metadata(entry.path()).ok().filter(fs::Metadata::is_file);
         if let Some(metadata) = metadata.filter(|_| secret::check_file(&name).is_ok()) {
             if passable && readable(&metadata, 0o004) {
@@ -166,16 +167,16 @@ impl Wanted {
     }
 }
 
-/// Reads a secret, without the line break at its end.
+/// Reads a secret, without its trailing line break.
 fn read_file(path: &Path) -> io::Result<OsString> {
     let invalid = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    // A pipe would otherwise wait for a writer.
+    // Without `O_NONBLOCK`, opening a named pipe would wait for a writer.
     let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)?;
     if !file.metadata()?.is_file() {
         return invalid("not a regular file".to_owned());
     }
     let mut value = Vec::new();
-    // Two more, so that a line break at the end and a surplus byte are told apart.
+    // Read two more bytes, to distinguish a trailing line break from an oversized value.
     file.take(BYTES_MAX + 2).read_to_end(&mut value)?;
     if value.last() == Some(&b'\n') {
         value.pop();

@@ -1,8 +1,8 @@
 //! The tarpc service for leaders: forwards every call as one request to the owner loop.
 //!
 //! # Cancel safety
-//! tarpc drops a handler when its caller gives up. The answer is then lost, but no request is half executed: it is either in the
-//! queue or not.
+//! tarpc drops a handler when its caller cancels the call. The response is then lost, but no request is partly executed: it is
+//! either in the queue or not.
 
 use proto::runner::{Inventory, OutputChunk, Presence, Refusal, RunnerRpc, StartBatch, StartReply};
 use proto::{AttemptId, FencingToken};

@@ -42,7 +42,7 @@ pub trait TaskService: fmt::Debug + Send + Sync {
 /// An attempt at a task, as its service sees it.
 #[derive(Clone, Debug)]
 pub struct Task {
-    /// Id of the attempt.
+    /// ID of the attempt.
     pub attempt: AttemptId,
     /// Token of the leader that started the attempt. Work on shared storage can send it with the attempt's id, so that the
     /// storage can reject outdated attempts.
@@ -51,31 +51,31 @@ pub struct Task {
     pub node: NodeId,
     /// Payload of the task.
     pub payload: Vec<u8>,
-    /// Fires when the attempt must end. After a grace period the work is dropped at its next await point.
+    /// Fires when the attempt must stop. After a grace period the work is dropped at its next await point.
     pub cancelled: CancellationToken,
     /// Upper bound on the duration of the attempt; none = unlimited.
     pub run_timeout: Option<Duration>,
-    /// Tells how long the node may still run the attempt. Every heartbeat that a leader answers extends the time.
+    /// The time for which the node may still run the attempt. Every heartbeat response from a leader extends it.
     pub right: Right,
     /// The last checkpoint that an earlier attempt saved.
     pub checkpoint: Option<Checkpoint>,
     /// Receives the attempt's progress reports and checkpoints.
     pub reports: Reports,
-    /// Delays the end of the attempt while threads or other parts of it may still run.
+    /// Delays the completion of the attempt while threads or other parts of it may still run.
     pub holds: Holds,
 }
 
 /// Work of one attempt, as a [`TaskService`] returns it.
 // Released as exhaustive, so it cannot gain variants: extend `Execution` instead.
 pub enum Work {
-    /// A command. A process of its own, the shim, supervises the command's processes, so that they can outlive the daemon.
+    /// A command. A separate process, the shim, supervises the command's processes, so that they can outlive the daemon.
     Process(Process),
     /// A future on the daemon's own runtime. The work must watch [`Task::cancelled`]. Its result is stored as the attempt's
     /// output on this node's disk.
     ///
     /// The future must not block: a single poll of one second costs the node its leadership, and one of four seconds is treated
     /// as a hang, for which the node calls its `HangPolicy`. Long computations and file access belong in
-    /// `tokio::task::spawn_blocking`, with a [`Hold`] inside, since dropping the future does not end such a thread.
+    /// `tokio::task::spawn_blocking`, with a [`Hold`] inside, since dropping the future does not stop such a thread.
     InProcess(BoxFuture<'static, Result<Vec<u8>, WorkError>>),
 }
 
@@ -95,12 +95,12 @@ pub struct Process {
     pub argv: Vec<String>,
     /// Environment variables, in addition to the daemon's own. The daemon's `TASKD_*` variables are not passed on.
     pub env: BTreeMap<String, String>,
-    /// Working directory; none = an empty directory of the attempt's own.
+    /// Working directory; none = an empty directory that is private to the attempt.
     pub cwd: Option<PathBuf>,
     /// Text for the command's standard input; none = empty.
     pub stdin: Option<String>,
-    /// User that the command runs as, by name or number; none = the daemon's user. The service must have checked that the task
-    /// may run as this user.
+    /// User that the command runs as, by name or ID; none = the node's default user for commands. The service must have checked
+    /// that the task may run as this user.
     pub user: Option<String>,
     /// File mode creation mask; none = the daemon's mask.
     pub umask: Option<u32>,

@@ -1,4 +1,5 @@
-//! The shim: a small supervisor process for one process task at a time. Single-threaded, without an async runtime, and quick to start.
+//! The shim: a small supervisor process for one process task at a time. Single-threaded, without an async runtime, and quick to
+//! start.
 //!
 //! ```text
 //! daemon ── fork server ── shim (own session, holds the deadline, captures output)
@@ -6,22 +7,22 @@
 //!             └─ task ── …                                   (the shim adopts every orphan)     otherwise
 //! ```
 //!
-//! The fork server makes the shims of a daemon: each is a copy of it, and so is the init. After a short attempt, both can be reused
-//! for another one. An embedding program can have shims started one by one instead.
+//! The shims of a daemon are forked from the fork server, and each init from its shim. After a short attempt, both can be reused
+//! for another one. An embedder can instead have the binary executed for each shim.
 //!
-//! A shim outlives the daemon. Its deadline is an absolute CLOCK_BOOTTIME instant, which a live daemon extends over a socket.
-//! When the deadline passes, the shim kills the process tree, whatever happened to the daemon. If the daemon has reported that
+//! A shim outlives the daemon. Its deadline is an absolute CLOCK_BOOTTIME instant, which a running daemon extends over a socket.
+//! When the deadline passes, the shim kills the process tree, regardless of the daemon's state. If the daemon has reported that
 //! the node is alone, the shim adds suspended time to that deadline and to the progress timeout.
 //!
-//! Processes that outlive the task's main process get a short grace period within that deadline. The outcome names those that
-//! had to be killed.
+//! Processes that outlive the task's main process get a short grace period within that deadline. The outcome names those that had
+//! to be killed.
 //!
 //! Without a PID namespace, the orphans of a task are found as descendants of the shim. If the shim is killed, orphans that have
-//! also cleared their environment cannot be found any more.
+//! also cleared their environment can no longer be found.
 //!
-//! **Invariants.** The outcome is recorded (by rename) only when the whole process tree is gone. Nothing is executed
-//! after the deadline. The task inherits no capabilities. An extension does not cancel an end that has begun, but
-//! lets its grace period continue. A task that writes output never waits for the disk.
+//! **Invariants.** The outcome is recorded (by rename) only when the whole process tree has exited. Nothing is executed after the
+//! deadline. The task inherits no capabilities. An extension does not cancel a termination that has begun, but lets its grace
+//! period continue. A task that writes output never waits for the disk.
 
 mod attempt;
 pub(crate) mod capture;
@@ -67,7 +68,7 @@ pub use self::reaper::reap_if_pid_1;
 use self::supervise::Shim;
 use crate::proc;
 
-/// Time between the last SIGKILL and an attempt's deadline, so that all processes are really gone by the deadline.
+/// Time between the last SIGKILL and an attempt's deadline, so that all processes have exited by the deadline.
 pub(crate) const KILL_ALLOWANCE: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Number of the first descriptor after standard input, output and error.
@@ -115,17 +116,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Closes the descriptors that the daemon has inherited itself, from its service manager or a shell, and so passed on to this
-/// process. Tasks would inherit them. The daemon's own descriptors are closed by the kernel when it starts this program. Must be
-/// called before any file is opened.
+/// Closes the descriptors that the daemon inherited from its service manager or a shell, and passed on to this process. Tasks
+/// would inherit them too. The daemon's own descriptors are closed on `exec`. Must be called before any file is opened.
 fn close_inherited() {
-    // Without `/proc` nothing is started: the supervisor says so.
+    // Without `/proc` no task can start, which the supervisor reports.
     let Ok(open) = fs::read_dir("/proc/self/fdinfo") else { return };
     let is_inherited = |entry: &fs::DirEntry| {
         let info = fs::read_to_string(entry.path()).unwrap_or_default();
         let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.trim(), 8).ok());
-        // This process opens its own files with the flag.
+        // This process opens all its own files with `O_CLOEXEC`.
         flags.is_some_and(|flags| flags & OFlag::O_CLOEXEC.bits() == 0)
     };
     let inherited = open.flatten().filter(is_inherited);

@@ -1,6 +1,6 @@
 //! Disk space for the start of a node.
 //!
-//! A node writes a few small files before it runs. If tasks have filled the disk, it first removes the scratch files of ended
+//! A node writes a few small files before it runs. If tasks have filled the disk, it first removes the scratch files of finished
 //! attempts. If the disk is still full, it releases a reserve that it keeps for this purpose.
 
 use std::ffi::OsStr;
@@ -34,7 +34,7 @@ const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 /// no runner uses the directory. Leaves outcomes, output and running attempts alone. Never fails: a later write reports the error.
 pub async fn make_room(data_dir: PathBuf) {
     let made = blocking(move || {
-        // Processes carry the canonical path of their attempt.
+        // Processes have the canonical path of their attempt in their environment.
         let root = data_dir.join(RUNNER).canonicalize()?;
         if is_ample(&root) && has_room(&root) {
             return Ok(());
@@ -72,7 +72,7 @@ fn remove_scratch(root: &Path, deadline: Instant) {
     }
 }
 
-/// Returns true if all processes of an attempt are gone.
+/// Returns true if all processes of an attempt have exited.
 fn has_ended(root: &Path, attempt: AttemptId) -> io::Result<bool> {
     if !store::is_intact(root, attempt) {
         return Ok(false);

@@ -3,7 +3,7 @@
 //! ```text
 //! <data_dir>/runner/
 //!     lock                          held by the daemon that owns the rest
-//!     incarnations.json             the machine's id, the daemon's incarnations, and those whose attempts have all ended
+//!     incarnations.json             the machine's ID, the daemon's incarnations, and those whose attempts have all finished
 //!     attempts/<task>.<n>/          start.json shim.json ctl out.* work/ context/, and exit.json: the unacknowledged
 //!                                   outcome, which becomes done.json when a leader has acknowledged it;
 //!                                   archived.json bulk purged: the state of the output's upload to the archive
@@ -15,12 +15,12 @@
 //!     refused/{current,previous}    attempts that this node must never run
 //! ```
 //!
-//! **Invariant** only the daemon's user can read anything of it. A task that runs as another user has its working directory, its
-//! input and its context in `work/`, under a random name. That user can pass through the directories above, since a command names
-//! its files by their whole path, but cannot list them: other tasks of the same user do not find the name.
+//! **Invariant** only the daemon's user can read any of these files. A task that runs as another user has its working directory,
+//! its input and its context in `work/`, under a random name. That user can traverse the parent directories, since a command
+//! accesses its files by absolute path, but cannot list them: other tasks of the same user cannot discover the name.
 //!
-//! **Invariant** a task that runs as the daemon's user can put anything in place of its attempt's files. Opening such a file never
-//! blocks and never follows a link, and anything but a regular file counts as garbled.
+//! **Invariant** a task that runs as the daemon's user can put anything in place of its attempt's files. Opening such a file
+//! never blocks and never follows a link, and anything but a regular file counts as corrupt.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -54,13 +54,13 @@ pub(crate) const TRASH: &str = "trash";
 /// Directory with the files that reserve space for a start.
 pub(crate) const RESERVE: &str = "reserve";
 
-/// File with the daemon's order to the shim.
+/// File with the daemon's instructions to the shim.
 pub(crate) const START: &str = "start.json";
-/// Name that the file [`START`] gets when the start is cancelled.
+/// Name that the file [`START`] gets when the start is canceled.
 pub(crate) const START_CANCELLED: &str = "start.called-off";
 /// File with the identities of the attempt's processes.
 pub(crate) const SHIM_STATE: &str = "shim.json";
-/// Socket on which the shim receives the daemon's orders.
+/// Socket on which the shim receives the daemon's commands.
 pub(crate) const SOCKET: &str = "ctl";
 /// File with the outcome, until a leader acknowledges it.
 pub(crate) const EXIT: &str = "exit.json";
@@ -70,8 +70,8 @@ pub(crate) const DONE: &str = "done.json";
 pub(crate) const STDIN: &str = "stdin";
 /// File with the reason why the task's program could not be executed.
 pub(crate) const UNFIT: &str = "unfit";
-/// Working directory of a task that names none. If the task runs as another user, it contains that directory and the file with the
-/// task's standard input.
+/// Working directory of a task that specifies none. If the task runs as another user, it contains that directory and the file
+/// with the task's standard input.
 pub(crate) const WORK: &str = "work";
 /// Directory with the [files](crate::context::ContextFiles) for a task's inputs and result.
 pub(crate) const CONTEXT: &str = "context";
@@ -83,7 +83,8 @@ pub(crate) const BULK: &str = "bulk";
 /// Empty file that marks an attempt whose task was purged, and whose output is kept only for the archive.
 pub(crate) const PURGED: &str = "purged";
 
-/// Files that taskd keeps in the directory of an ended attempt, besides its output. All other entries are [scratch](is_scratch).
+/// Files that taskd keeps in the directory of a finished attempt, besides its output. All other entries are
+/// [scratch](is_scratch).
 const RECORDS: [&str; 12] = [
     START,
     START_CANCELLED,
@@ -99,7 +100,7 @@ const RECORDS: [&str; 12] = [
     PURGED,
 ];
 
-/// Upper bound on the size of a record that is read, in bytes. The largest, the order to a shim, is far smaller.
+/// Upper bound on the size of a record that is read, in bytes. The largest, the start file, is far smaller.
 const READ_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Space reserved for a record, in bytes: enough for an outcome without a checkpoint, a result or a tail.
@@ -109,7 +110,7 @@ const RECORD_BYTES: usize = 4096;
 /// another disk sync.
 const DONE_BYTES_MAX: u64 = 16 * 1024;
 
-/// Writes a new file that nobody reads while it is written.
+/// Writes a new file non-atomically. It must have no concurrent readers.
 pub(crate) fn write_new(path: &Path, value: &impl Serialize) -> io::Result<()> {
     create(path)?.write_all(&serde_json::to_vec(value)?)
 }
@@ -170,7 +171,7 @@ pub(crate) fn open_regular(path: &Path, options: &mut fs::OpenOptions) -> io::Re
 }
 
 /// Returns true if the error means that one of taskd's files was replaced, locked or covered by a mount. Unlike a lack of
-/// resources, that does not pass with time.
+/// resources, such an error is not transient.
 pub(crate) fn is_tampering(error: &io::Error) -> bool {
     let replaced = [Errno::LOOP, Errno::NXIO, Errno::ISDIR, Errno::NOTDIR, Errno::NOTEMPTY, Errno::EXIST];
     let locked = [Errno::ACCESS, Errno::PERM, Errno::BUSY, Errno::XDEV];
@@ -179,8 +180,8 @@ pub(crate) fn is_tampering(error: &io::Error) -> bool {
             .is_some_and(|errno| replaced.contains(&errno) || locked.contains(&errno))
 }
 
-/// Returns true if an entry of an attempt's directory is not needed after the attempt has ended: the working directory, the input,
-/// and whatever else the task has created there.
+/// Returns true if an entry of an attempt's directory is not needed after the attempt has finished: the working directory, the
+/// input, and anything else that the task has created there.
 pub(crate) fn is_scratch(name: &OsStr) -> bool {
     !name.to_str().is_some_and(|name| RECORDS.contains(&name) || capture::start_of(name).is_some())
 }
@@ -208,9 +209,9 @@ pub(crate) fn list(attempts: &Path) -> io::Result<Vec<AttemptId>> {
     Ok(found)
 }
 
-/// Lets every user pass through a directory to what they can name and may read in it. They cannot list it.
+/// Lets every user traverse a directory, but not list it.
 pub(crate) fn let_through(dir: &Path) {
-    // Not every file system has such rights. Tasks can then use relative paths only.
+    // Not every file system supports permissions. Tasks can then use only relative paths.
     if let Err(error) = fs::set_permissions(dir, Permissions::from_mode(0o711)) {
         tracing::debug!(dir = %dir.display(), %error, "cannot make the directory accessible to tasks that run as other users");
     }
@@ -302,7 +303,7 @@ impl Store {
                 made => made?,
             }
         }
-        // Without other users, nobody has to pass.
+        // Traversal is needed only if tasks can run as other users.
         if users::can_change() {
             let_through(&self.attempts());
             let_through(&self.root.join(WORKSPACES));
@@ -423,7 +424,7 @@ impl From<io::Error> for OpenError {
     }
 }
 
-/// Parses an attempt's id from its `Display` form.
+/// Parses an attempt's ID from its `Display` form.
 pub(crate) fn parse(name: &str) -> Option<AttemptId> {
     let (task, number) = name.split_once('.')?;
     Some(AttemptId { task: task.parse().ok()?, number: number.parse().ok()? })
@@ -484,7 +485,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let attempt = AttemptId { task: proto::TaskId::from_u128(1), number: 1 };
-        // What a crash in the middle of an earlier removal leaves.
+        // Simulate a crash in the middle of an earlier removal.
         fs::create_dir_all(store.removed().join(attempt.to_string()).join(WORK)).unwrap();
         fs::create_dir(store.attempt(attempt)).unwrap();
         assert_eq!(store.list().unwrap(), [attempt]);

@@ -1,7 +1,7 @@
 //! Detection of a suspended machine, on a node that is alone on the roster of failsafe mode.
 //!
-//! No clock tells how long all processes were stopped, as they are in a paused virtual machine or container. Code that must not
-//! count such time wakes up at short intervals, and concludes from a long gap between two wake-ups that it was suspended.
+//! No clock measures how long all processes were stopped, as they are in a paused virtual machine or container. Code that must
+//! not count such time wakes up at short intervals, and infers a suspend from a long gap between two wake-ups.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! Removal of the files that attempts leave, in the background.
+//! Background removal of the files that attempts leave.
 //!
-//! A task decides how long that takes and whether it can succeed, so no start, stop or attempt waits for it. A tree is renamed into
-//! `trash/`, or removed in place if the rename fails, as it can on a full disk. Entries that remain are logged, counted and retried.
+//! The task determines how long a removal takes and whether it can succeed, so no start, stop or attempt waits for it. A tree is
+//! renamed into `trash/`, or removed in place if the rename fails, as it can on a full disk. Entries that remain are logged,
+//! counted and retried.
 //!
-//! Earlier releases do not know `trash/`. After a rollback they neither empty a mount in it nor fail to start because of it.
+//! Earlier releases ignore `trash/`. After a rollback they neither empty a mount in it nor fail to start because of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -46,10 +47,10 @@ pub(crate) struct Trash {
     wake: Notify,
 }
 
-/// Each element stands for a directory entry, which bounds their number. Paths are relative to the runner's directory.
+/// The pending removals. Each corresponds to a directory entry, which bounds their number. Paths are relative to `Trash::root`.
 #[derive(Debug, Default)]
 struct Queue {
-    /// Ended attempts that may still have scratch files.
+    /// Finished attempts that may still have scratch files.
     ended: BTreeSet<AttemptId>,
     due: BTreeSet<PathBuf>,
     /// Trees that await a retry, with the number of entries that could not be removed.
@@ -79,13 +80,13 @@ impl Trash {
         Ok(())
     }
 
-    /// Schedules the removal of an attempt's [scratch](store::is_scratch) files. All its processes must be gone. Does no IO.
+    /// Schedules the removal of an attempt's [scratch](store::is_scratch) files. All its processes must have exited. Does no IO.
     pub(crate) fn discard_scratch(&self, attempt: AttemptId) {
         self.queue.lock().ended.insert(attempt);
         self.wake.notify_one();
     }
 
-    /// Schedules the removal of an attempt's directory. Blocking. Fails if the directory keeps its name until then.
+    /// Schedules the removal of an attempt's directory. Blocking. Fails if the directory cannot be renamed first.
     pub(crate) fn discard_attempt(&self, attempt: AttemptId) -> io::Result<()> {
         let tree = store::relative(attempt);
         {
@@ -133,7 +134,7 @@ impl Trash {
     /// Performs the scheduled removals on one blocking thread at a time, and keeps the [reserve](space) filled.
     ///
     /// # Cancel safety
-    /// Dropping the future ends the removal after the current entry. The thread does not hold the runner's lock.
+    /// Dropping the future stops the removal after the current entry. The thread does not hold the runner's lock.
     pub(crate) async fn run(self: Arc<Self>, metrics: Metrics) -> Infallible {
         let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();

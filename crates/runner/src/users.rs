@@ -1,4 +1,4 @@
-//! Users as whom commands run on this node: those that its configuration names and the machine knows.
+//! The users that commands can run as: those that are in the node's configuration and exist on the machine.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -11,13 +11,13 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::fault::{Fault, Subject};
 
-/// Interval between two look-ups of unknown users. A directory service may start after taskd.
+/// Interval between two lookups of unknown users. A directory service may start after taskd.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Key of the node's configuration with the user of commands that name nobody.
+/// The configuration key of the default user for commands.
 pub(crate) const GENERAL: &str = "exec.user";
 
-/// The configured users, and those that the machine does not know.
+/// The configured users, and those among them that do not exist on the machine.
 #[derive(Debug, Default)]
 pub(crate) struct Users {
     /// The configured users; none = the service does not restrict them, so every task is sent to this node.
@@ -50,14 +50,13 @@ impl Users {
         self.look_up_at
     }
 
-    /// Returns the users to look up now, if it is time. Pass those that the machine does not know to
-    /// [`looked_up`](Self::looked_up).
+    /// Returns the users to look up, if a lookup is due. Pass those that do not exist to [`looked_up`](Self::looked_up).
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<Vec<String>> {
         self.look_up_at.take_if(|at| now >= *at)?;
         self.allowed.clone()
     }
 
-    /// Records which configured users the machine does not know. Returns true if these have changed.
+    /// Records which configured users do not exist on the machine. Returns true if these have changed.
     pub(crate) fn looked_up(&mut self, now: Instant, unknown: BTreeSet<String>) -> bool {
         if !unknown.is_empty() {
             self.look_up_at.get_or_insert(now + LOOK_UP_INTERVAL);
@@ -66,7 +65,7 @@ impl Users {
     }
 }
 
-/// Returns those of `users` that the machine does not know. Blocking.
+/// Returns those of `users` that do not exist on the machine. Blocking.
 pub(crate) fn unknown(users: Vec<String>) -> BTreeSet<String> {
     users.into_iter().filter(|user| find(user).is_err()).collect()
 }
@@ -92,8 +91,8 @@ pub(crate) fn can_change() -> bool {
     geteuid().is_root() && capabilities(None).is_ok_and(|own| own.effective.contains(needed))
 }
 
-/// Finds the user that a command has to become. Returns none if nothing has to change, because this process cannot change users
-/// and runs as that one already. Blocking.
+/// Finds the user to which a command must switch. Returns none if no switch is needed, because this process cannot change users
+/// and already runs as that user. Blocking.
 pub(crate) fn to_become(user: &str) -> io::Result<Option<User>> {
     let found = find(user)?;
     if can_change() {
@@ -108,7 +107,7 @@ pub(crate) fn to_become(user: &str) -> io::Result<Option<User>> {
     }
 }
 
-/// Creates the fault of a node that cannot run commands as the user in its own configuration.
+/// Creates the fault of a node that cannot run commands as its configured default user.
 pub(crate) fn no_general(user: &str, error: &io::Error) -> Fault {
     Fault::own(format!("run commands as user {user:?} ({GENERAL})"), error).about(Subject::DefaultUser)
 }

@@ -118,7 +118,8 @@ impl Workspaces {
         self.root.join(WORKSPACES).join(id.to_string())
     }
 
-    /// Creates a workspace if it is new, and admits its users. `default_user` runs the commands that name no user. Blocking.
+    /// Creates a workspace if it is new, and gives its users access. `default_user` runs the commands that name no user.
+    /// Blocking.
     pub(crate) fn open(
         &self,
         workspace: &Workspace,
@@ -180,7 +181,7 @@ impl Workspaces {
     }
 
     /// Selects the workspaces to remove: the obsolete ones, and the least recently used of finished runs above the limits. Only a
-    /// full disk displaces the newest. `in_use` are the paths that attempts use. Must be called by the loop that accepts starts.
+    /// full disk evicts the newest. `in_use` are the paths that attempts use. Must be called by the loop that accepts starts.
     pub(crate) fn condemn(&self, in_use: &BTreeSet<PathBuf>, is_disk_full: bool) -> Vec<WorkspaceId> {
         let in_use: BTreeSet<_> = in_use.iter().filter_map(|path| id_of(path)).collect();
         let mut known = self.known.lock();
@@ -193,7 +194,7 @@ impl Workspaces {
         for (id, known) in idle {
             if known.state == WorkspaceState::Resumable {
                 let size = known.bytes.unwrap_or(0);
-                // The newest one does not count if it alone exceeds the limit, so that it displaces no other.
+                // The newest one does not count if it alone exceeds the limit, so that it evicts no other.
                 let is_exempt = count == 0 && size > self.retained_bytes_max;
                 let total = if is_exempt { bytes } else { bytes.saturating_add(size) };
                 if count < RETAINED_MAX

@@ -1,4 +1,4 @@
-//! The shim as a separate program: for programs that embed the runner but cannot act as their own shim, and for tests.
+//! The shim as a separate binary, for tests and for applications that embed the runner but cannot act as their own shim.
 
 use std::process::ExitCode;
 

@@ -30,13 +30,13 @@ use crate::service::{Execution, Holds, Reports, Right, Task};
 use crate::shim::capture;
 use crate::store;
 
-/// What the stall detector calls the work of attempts inside the daemon.
+/// The stall detector's label for attempts that run inside the daemon.
 const WORK: &str = "attempt execution";
 /// Upper bound on the jobs that read stored output at the same time, because each blocks a thread.
 const READING_MAX: usize = 16;
-/// Upper bound on the disk writes of refused attempts at the same time, because each blocks a thread.
+/// Upper bound on the concurrent disk writes of rejected attempts, because each blocks a thread.
 const REFUSING_MAX: usize = 32;
-/// Upper bound on the time for which a reply waits for the disk to record refused attempts. Below the leader's timeout.
+/// Upper bound on the time for which a reply waits for the disk to record rejected attempts. Below the leader's timeout.
 const REFUSING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Upper bound on the output in one reply, in bytes.
 const CHUNK_BYTES_MAX: u32 = 1 << 20;
@@ -105,7 +105,7 @@ impl Driver {
             return StartReply::Accepted;
         }
         if self.ledger.get(attempt).is_some() {
-            // Leaders send each start once, so this task reuses an id. A leader of any release then assigns the next number.
+            // Leaders send each start once, so this task reuses an ID. A leader of any release then assigns the next number.
             return StartReply::Busy;
         }
         let refused = |reason| StartReply::Refused { reason: attempt::shortened(reason) };
@@ -147,7 +147,7 @@ impl Driver {
             reports: reports.clone(),
             holds: inside.holds.clone(),
         };
-        // A panic in an embedder's service must not end the loop, which supervises all other attempts.
+        // A panic in an embedder's service must not terminate the loop, which supervises all other attempts.
         let prepared = catch_unwind(AssertUnwindSafe(|| self.options.services.prepare(&spec.kind, task)));
         let execution = match prepared {
             Ok(Ok(execution)) => execution,
@@ -224,7 +224,7 @@ impl Driver {
         StartReply::Accepted
     }
 
-    /// Handles attempts inside the daemon that began together: those that go on get tasks of their own.
+    /// Handles a batch of in-process attempts after their first poll: each unfinished attempt gets its own task.
     pub(super) fn begun(&mut self, Begun { ended, open }: Begun) {
         for ended in ended {
             self.ended(ended);
@@ -241,13 +241,13 @@ impl Driver {
             ended_incarnations: self.ended_incarnations.clone(),
             capacity: self.capacity(),
             running: self.live.keys().copied().collect(),
-            // The runner reports further outcomes later, and a leader can ask for them by id.
+            // The runner reports further outcomes later, and a leader can query them by ID.
             outcomes: self.ledger.to_report(REPORT_MAX),
         }
     }
 
-    /// Replies with the state of the attempts. An answer of "unknown" is sent only after it was recorded on disk, or after
-    /// writing to the disk has failed or timed out.
+    /// Replies with the state of the attempts. "Unknown" is reported only after it was recorded on disk, or after the write has
+    /// failed or timed out.
     ///
     /// An attempt whose result or tail does not fit into the reply is listed as running. Its outcome follows in a report.
     fn presence(&mut self, token: FencingToken, attempts: Vec<AttemptId>, reply: Reply<Vec<Presence>>) {
@@ -286,8 +286,8 @@ impl Driver {
         self.spawn_job("rejection recording", async move {
             let mut writing = std::pin::pin!(blocking(write));
             let in_time = time::timeout(REFUSING_TIMEOUT, &mut writing).await;
-            // Reply in any case: the tasks should not wait for this disk. Starts that were sent to this incarnation are refused by
-            // any later one.
+            // Reply in any case: the tasks should not wait for this disk. A later incarnation rejects all starts that were sent
+            // to this one.
             let _ = reply.send(Ok(answers));
             let written = match in_time {
                 Ok(written) => written,
@@ -322,7 +322,7 @@ impl Driver {
         self.spawn_job("output read", async move {
             let read = blocking(move || {
                 let dir = shims.store.attempt(attempt);
-                // Read the outcome before the output: the attempt may have ended without the loop having handled it.
+                // Read the outcome before the output: the attempt may have finished without the loop having handled it.
                 let total =
                     total.or_else(|| Some(store::read::<Outcome>(&dir.join(store::EXIT)).ok()?.output_bytes));
                 let (mut offset, bytes) = if dir.is_dir() {

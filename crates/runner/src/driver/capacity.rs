@@ -1,4 +1,4 @@
-//! Capacity of the node: what it tells leaders and handles about free slots and abilities.
+//! The node's free slots and capabilities, as reported to leaders and handles.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +50,8 @@ impl Driver {
         }
     }
 
-    /// Returns every ability, with the reason why this node lacks it, or an empty text if it has it. Includes the secrets that
-    /// commands can get.
+    /// Returns every capability, with the reason why this node lacks it, or an empty string if it is supported. Includes the
+    /// secrets that are available to commands.
     fn abilities(&self) -> BTreeMap<String, String> {
         let why = |ability: &Ability| self.lacks(*ability).unwrap_or_default().to_owned();
         let abilities = Ability::ALL.iter().map(|ability| (ability.to_string(), why(ability)));
@@ -59,7 +59,7 @@ impl Driver {
         abilities.chain(self.secrets.abilities()).chain([hook_slots]).collect()
     }
 
-    /// Returns the reason why this node lacks an ability; none if it has it.
+    /// Returns the reason why this node lacks a capability; none if it is supported.
     pub(super) fn lacks(&self, ability: Ability) -> Option<&str> {
         match ability {
             Ability::MachineProcesses => (self.shims.pid_namespace && !self.options.machine_processes)

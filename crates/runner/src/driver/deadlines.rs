@@ -12,7 +12,7 @@ use crate::loss::Loss;
 use crate::shim::KILL_ALLOWANCE;
 
 impl LiveAttempt {
-    /// Returns the end of an attempt that has reached its deadline, with the reason why promises have not extended it.
+    /// Returns the result of an attempt that has reached its deadline, with the reason why promises have not extended it.
     fn lost_at_fence(&self, reason: &str) -> AttemptEnd {
         let reason = match &self.denial {
             Some(denial) => shortened(format!("{reason}, and failsafe mode did not apply: {denial}")),
@@ -38,7 +38,7 @@ impl Driver {
         deadline
     }
 
-    /// Gives up a grant that no leader has renewed in time, and enforces the deadlines of attempts. Idempotent.
+    /// Releases a grant that no leader has renewed in time, and enforces the deadlines of attempts. Idempotent.
     pub(super) fn enforce_fence(&mut self, now: Instant) {
         if self.fence.lapse(now).is_some() {
             if self.failsafe.was_promised() && self.live.values().all(|live| live.denial.is_none()) {
@@ -102,7 +102,7 @@ impl Driver {
         self.deadlines_changed();
     }
 
-    /// Updates the timer for the deadlines, and the time that handles report. Visits every attempt.
+    /// Updates the timer for the deadlines, and the time that handles report. Scans all attempts.
     pub(super) fn deadlines_changed(&mut self) {
         let deadlines = self.live.values().map(|live| &live.deadline);
         self.deadlines_due_at = deadlines.clone().filter_map(Deadline::due_at).min();

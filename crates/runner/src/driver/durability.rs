@@ -38,7 +38,7 @@ impl Unsynced {
         self.queue.is_empty() && !self.is_syncing
     }
 
-    /// Records that a sync has ended.
+    /// Records that a sync has finished.
     pub(super) fn synced(&mut self) {
         self.is_syncing = false;
     }

@@ -1,4 +1,4 @@
-//! Requests to end attempts before their deadline.
+//! Requests to terminate attempts before their deadline.
 
 use clock::Instant;
 use proto::AttemptId;
@@ -8,7 +8,7 @@ use super::{Driver, LiveAttempt, SHIM_SLACK};
 use crate::attempt::EndRequest;
 
 impl LiveAttempt {
-    /// Requests the end of the attempt, or [merges](EndRequest::merge) the request into an earlier one.
+    /// Requests termination of the attempt, or [merges](EndRequest::merge) the request into an earlier one.
     pub(super) fn request_end(&self, request: EndRequest) {
         self.end.send_if_modified(|current| match current {
             Some(current) => current.merge(&request),
@@ -29,7 +29,7 @@ impl Driver {
         }
     }
 
-    /// Stops an attempt that a heartbeat response lists, because it was cancelled or the leader does not expect it.
+    /// Stops an attempt that a heartbeat response lists, because it was canceled or the leader does not expect it.
     ///
     /// If the node `had_grant`, the leader has either renewed the fence of such an attempt with this response, or no longer waits
     /// for that fence. Otherwise the attempt was adopted or has outlived a grant. The leader may still be counting down its

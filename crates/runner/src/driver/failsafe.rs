@@ -13,9 +13,9 @@ use crate::options::Options;
 
 /// The number of heartbeat intervals without a leader's response after which the runner requests promises.
 const SILENT_HEARTBEATS: u32 = 2;
-/// The time within which a node that has stopped or restarted causes a denial, as opposed to one that is slow.
+/// Denials within this time are attributed to a stopped or restarted node, and later ones to a slow node.
 const PROMPT_DENIAL: Duration = Duration::from_millis(750);
-/// The interval at which a lasting denial is logged again.
+/// The interval at which a persistent denial is logged again.
 const DENIAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The runner's state in failsafe mode.
@@ -33,7 +33,7 @@ pub(super) struct Failsafe {
     outage: Option<Outage>,
 }
 
-/// What has been logged since the last response of a leader.
+/// The logging state since the last response of a leader.
 #[derive(Debug)]
 struct Outage {
     was_promised: bool,
@@ -138,7 +138,7 @@ impl Driver {
         self.set_alone(is_alone(&self.options));
     }
 
-    /// Tells all attempts whether suspended time counts toward their deadline.
+    /// Notifies all attempts whether suspended time counts toward their deadline.
     pub(super) fn set_alone(&mut self, is_alone: bool) {
         if std::mem::replace(&mut self.failsafe.is_alone, is_alone) != is_alone {
             self.live.values_mut().for_each(|live| live.deadline.set_alone(is_alone));

@@ -1,4 +1,4 @@
-//! Fitness of the node: reacts to problems that attempts reveal, and checks when the node can run tasks again.
+//! Node health: reacts to problems that attempts reveal, and checks when the node can run tasks again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::fault::Fault;
 use crate::fitness::CHECK_TIMEOUT;
 use crate::{secrets, users};
 
-/// Interval between two quick inspections of an idle node's disk and shim program.
+/// Interval between two quick inspections of an idle node's disk and shim binary.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which an inspection that has not finished is followed by a check.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Driver {
-    /// Draws conclusions about the node from an ended attempt: it may have revealed a problem, or shown that the node works.
+    /// Updates the node's health from a finished attempt, which may have revealed a problem or shown that the node works.
     pub(super) fn learn_from(&mut self, ended: &Ended) {
         let now = self.options.clock.now();
         match &ended.problem {
@@ -43,7 +43,7 @@ impl Driver {
         let (now, wall_ms) = (self.options.clock.now(), self.options.clock.wall().0);
         if self.fitness.failed(now, wall_ms, fault.clone()) {
             tracing::error!("this node is unhealthy and accepts no tasks until it recovers: {}", fault.words);
-            // Tells the leader at once, so that it sends no more attempts.
+            // Notify the leader immediately, so that it sends no more attempts.
             self.heartbeat_now();
         }
     }

@@ -26,9 +26,9 @@ const TIMEOUT_FACTOR_MAX: u32 = 4;
 pub(super) struct Heartbeats {
     /// Time of the next heartbeat.
     next_at: time::Instant,
-    /// The heartbeat that waits for its reply, if there is one.
+    /// The in-flight heartbeat, if any.
     job: Option<AbortHandle>,
-    /// Attempts whose progress the present heartbeat reports, with the number of reports that each has made.
+    /// Attempts whose progress the current heartbeat reports, with the number of reports that each has made.
     reported: Vec<(AttemptId, u64)>,
     /// True while a job waits for a change of the leader.
     watching_leader: bool,
@@ -48,7 +48,7 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the time of the next heartbeat; none while a heartbeat waits for its reply.
+    /// Returns the time of the next heartbeat; none while a heartbeat is in flight.
     pub(super) fn due_at(&self) -> Option<time::Instant> {
         self.job.is_none().then_some(self.next_at)
     }
@@ -58,7 +58,7 @@ impl Heartbeats {
         self.next_at = time::Instant::now() + pause;
     }
 
-    /// Handles the crash of `job`, which may be the job that sends the present heartbeat.
+    /// Handles the crash of `job`, which may be the job that sends the current heartbeat.
     pub(super) fn job_crashed(&mut self, job: Id) {
         self.job.take_if(|heartbeat| heartbeat.id() == job);
     }
@@ -79,7 +79,7 @@ impl Driver {
         if self.fence.floor().is_none() || self.heartbeats.job.is_some() {
             return;
         }
-        // Not while a heartbeat is under way: a link whose `changed` resolves at once would abort every heartbeat.
+        // Not while a heartbeat is in flight: a link whose `changed` resolves immediately would abort every heartbeat.
         if !self.heartbeats.watching_leader {
             self.heartbeats.watching_leader = true;
             let leader = Arc::clone(&self.options.leader);
@@ -185,7 +185,7 @@ impl Driver {
             }
         };
         let now = self.options.clock.now();
-        // The reply must not extend attempts whose right to run has already lapsed.
+        // The reply must not extend attempts whose permission to run has already lapsed.
         self.enforce_deadlines(now);
         let before = self.fence.grant(now);
         let extends = self.fence.answered(sent, &reply, now);
@@ -201,7 +201,7 @@ impl Driver {
             self.heartbeats.next_at = time::Instant::now();
         }
         if self.outcome_reports.are_failing() {
-            // A leader that answers heartbeats accepts outcomes too, and until it has them their slots count as taken.
+            // A leader that responds to heartbeats also accepts outcomes, and counts their slots as taken until it has them.
             self.outcome_reports.retry_now();
         }
         // Handle `end` first: attempts that it fences must not receive the new deadline below.
@@ -223,7 +223,7 @@ impl Driver {
         }
     }
 
-    /// Handles a possible change of the leader: sends a heartbeat and outcomes at once, so that a new leader gets them early.
+    /// Handles a possible leader change: sends a heartbeat and outcomes immediately, so that a new leader receives them early.
     pub(super) fn leader_changed(&mut self) {
         self.heartbeats.watching_leader = false;
         self.outcome_reports.retry_now();

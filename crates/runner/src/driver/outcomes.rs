@@ -1,4 +1,4 @@
-//! Outcomes of ended attempts: reports them to the leader until it acknowledges them, then cleans up the disk.
+//! Outcomes of finished attempts: reports them to the leader until it acknowledges them, then cleans up the disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) struct OutcomeReports {
     /// Earliest time of the next report.
     next_at: time::Instant,
-    /// The job that sends the present report; none while no report is being sent.
+    /// The job that sends the current report; none while no report is being sent.
     job: Option<Id>,
     /// Time of the first failed report since the last acknowledged one.
     failing_since: Option<time::Instant>,
@@ -38,7 +38,7 @@ impl OutcomeReports {
         Self { next_at: time::Instant::now(), job: None, failing_since: None }
     }
 
-    /// Ends the pause after a failed report, so that the next report can follow at once.
+    /// Cancels the pause after a failed report, so that the next report can follow immediately.
     pub(super) fn retry_now(&mut self) {
         self.next_at = time::Instant::now();
     }
@@ -126,7 +126,7 @@ impl Driver {
         self.outcome_reports.job = Some(job.id());
     }
 
-    /// Processes the leader's answer to a report of `attempts`.
+    /// Processes the leader's response to a report of `attempts`.
     pub(super) fn outcomes_reported(
         &mut self,
         attempts: &[AttemptId],
@@ -209,7 +209,7 @@ impl Driver {
         self.clean_up();
     }
 
-    /// Records that a cleanup has ended, and starts the next one if there is more to do.
+    /// Records that a cleanup has finished, and starts the next one if there is more to do.
     pub(super) fn cleaned_up(&mut self) {
         self.cleanup.running = false;
         self.clean_up();

@@ -1,9 +1,10 @@
-//! The stop of a runner: ends its attempts, or leaves them to the next daemon, reports the last outcomes, and says farewell.
+//! Runner shutdown: terminates attempts or leaves them to the next daemon, reports the last outcomes, and sends a shutdown
+//! report.
 //!
-//! The farewell is for starts that are still on their way here. Without it, the leader could not tell them from attempts that this
-//! node runs, and would give them to another node only after the fence. A runner that is about to stop accepts no start any more,
-//! so each of its heartbeats lists everything that it ever had and that is still open. Once a leader has recorded one of these, it
-//! knows of all others that they never ran here, and the runner may end.
+//! The shutdown report covers starts that are still in flight. Without it, the leader could not distinguish them from attempts
+//! that this node runs, and would reassign them only after the fence. A stopping runner accepts no more starts, so each of its
+//! heartbeats lists every attempt that it has received and that is still running or unacknowledged. Once a leader has recorded
+//! such a heartbeat, it knows that all other attempts never ran here, and the runner may exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,24 +29,24 @@ const STOP_RESERVE: Duration = Duration::from_millis(200);
 /// Interval between two checks of whether all attempts can be left to their shims.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Upper bound on the time that a stopping runner searches for a leader that accepts its last outcomes and its farewell. Outcomes
-/// that no leader accepts stay on disk. The leader then learns of them only when this node returns, or counts the attempts as lost
-/// after a while.
+/// Upper bound on the time that a stopping runner searches for a leader that accepts its last outcomes and its shutdown report.
+/// Outcomes that no leader accepts stay on disk. The leader then receives them only when this node returns, or eventually counts
+/// the attempts as lost.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause before a farewell that was not answered is repeated.
+/// Pause before a shutdown report without a response is retried.
 const FAREWELL_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Driver {
-    /// Stops accepting work, and sends a heartbeat at once. If the daemon leaves its attempts running, the heartbeat asks the
-    /// leader to let them run longer.
+    /// Stops accepting work, and sends a heartbeat immediately. If the daemon leaves its attempts running, the heartbeat requests
+    /// a longer deadline for them.
     pub(super) fn close(&mut self, closing: Closing) {
         self.closing = closing;
         self.heartbeat_now();
     }
 
-    /// Returns by how much longer than usual attempts should run without heartbeats, in milliseconds; none if the next heartbeat
-    /// should not ask for that.
+    /// Returns the additional time for which attempts should run without heartbeats, in milliseconds; none if the next heartbeat
+    /// should not request an extension.
     pub(super) fn leave_ms(&self) -> Option<u64> {
         match self.closing {
             Closing::Leave { more } if !self.extended => Some(proto::millis(more)).filter(|ms| *ms > 0),
@@ -53,19 +54,19 @@ impl Driver {
         }
     }
 
-    /// Returns what the next heartbeat lists if it is a farewell; none if this runner may still start attempts, or if it drains for
-    /// an unknown time.
+    /// Returns the shutdown report for the next heartbeat; none if this runner may still start attempts, or is draining for an
+    /// unknown time.
     pub(super) fn farewell(&self) -> Option<Vec<AttemptId>> {
         let stops = matches!(self.closing, Closing::Stop | Closing::Leave { .. })
             || matches!(self.mode, Mode::Stopping { .. });
         stops.then(|| self.ledger.unacknowledged_attempts().collect())
     }
 
-    /// Processes the result of a heartbeat, which was a farewell if `parting` is true.
+    /// Processes the result of a heartbeat, which carried a shutdown report if `parting` is true.
     pub(super) fn parting_answered(&mut self, parting: bool, result: &Result<HeartbeatReply, LinkError>) {
         match result {
             _ if !parting => {}
-            // A former leader may have answered without having recorded anything.
+            // A former leader may have responded without recording anything.
             Ok(reply) => {
                 self.parted |= self.fence.floor().is_none_or(|floor| reply.token.epoch >= floor.epoch)
             }
@@ -73,12 +74,12 @@ impl Driver {
         }
     }
 
-    /// Returns true if no start for this runner can be left to the fence, or if nobody is there to prevent that.
+    /// Returns true if no in-flight start can be left waiting for the fence, or if no leader is available to prevent that.
     fn has_parted(&self) -> bool {
         self.parted || !self.fence.was_granted() || self.expects_no_leader()
     }
 
-    /// Ends all attempts, or with `leave` only those inside the daemon.
+    /// Terminates all attempts, or with `leave` only those inside the daemon.
     pub(super) fn end_all(&mut self, deadline: time::Instant, leave: bool) {
         let left = deadline.saturating_duration_since(time::Instant::now()).saturating_sub(STOP_RESERVE);
         // A long deadline reserves only the time that killing and reporting need, and a short one reserves a share.
@@ -93,13 +94,13 @@ impl Driver {
         }
     }
 
-    /// Returns true if a stopping runner has nothing left to wait for, so that its loop can end.
+    /// Returns true if a stopping runner has nothing left to wait for, so that its loop can exit.
     pub(super) fn is_finished(&self) -> bool {
         let Mode::Stopping { deadline, leave } = self.mode else { return false };
         if time::Instant::now() + STOP_RESERVE >= deadline {
             return true;
         }
-        // When a whole cluster stops, the leader's dispatcher ends before this runner. A new leader is about to take over.
+        // When a whole cluster stops, the leader's dispatcher stops before this runner. A new leader is about to take over.
         let given_up = self.outcome_reports.have_failed_for(SUCCESSOR_TIMEOUT);
         let hopeless = given_up || self.fence.floor().is_none();
         let gone = if leave {
@@ -113,13 +114,13 @@ impl Driver {
             && (self.ledger.unacknowledged() == 0 || hopeless && self.unsynced.is_empty())
     }
 
-    /// Returns true if no leader is likely to answer before the stop ends.
+    /// Returns true if no leader is likely to respond before the stop completes.
     fn expects_no_leader(&self) -> bool {
         let long = self.stopping_since.is_none_or(|since| since.elapsed() >= SUCCESSOR_TIMEOUT);
         long || self.fence.floor().is_none() || !self.options.leader.is_expected()
     }
 
-    /// Ends the loop: waits for the short jobs on the disk, and aborts all other jobs.
+    /// Shuts down the loop: hands over the attempts that continue, aborts all tasks and jobs, and releases the cgroup limits.
     pub(super) async fn shut_down(mut self) -> Report {
         self.requests.close();
         let mut abandoned: Vec<_> = self.live.keys().copied().collect();
@@ -155,7 +156,7 @@ impl Driver {
         matches!(self.mode, Mode::Stopping { leave: true, .. })
     }
 
-    /// Returns true if the daemon can stop without ending anything, because all running attempts are under their shims.
+    /// Returns true if the daemon can stop without terminating anything, because shims supervise all running attempts.
     fn may_leave(&self) -> bool {
         self.live.values().all(|live| !live.in_process)
             && self.shims.starting.available_permits() >= STARTING_MAX
@@ -164,7 +165,7 @@ impl Driver {
     /// Sends the final deadline to every shim. The tasks that supervise attempts normally forward it, but may not have run since
     /// the last heartbeat.
     ///
-    /// From now on, suspended time counts even on a node that is alone, because no daemon would tell the shims of a new node.
+    /// From now on, suspended time counts even on a node that is alone, because no daemon could notify the shims of a new node.
     async fn hand_over(&mut self) {
         self.set_alone(false);
         let extendable = self.live.iter().filter(|(_, live)| live.deadline.is_extendable());

@@ -27,10 +27,10 @@ pub(super) fn write_progress(dir: &Path, progress: Progress) -> io::Result<()> {
     store::write_new(&dir.join(ARCHIVED), &progress)
 }
 
-/// The attempts of an earlier daemon that need the ledger's attention.
+/// The attempts of an earlier daemon whose archive state must be restored in the ledger.
 #[derive(Debug, Default)]
 pub(crate) struct Resumed {
-    /// The ended attempts with unarchived output.
+    /// The finished attempts with unarchived output.
     pub(crate) unarchived: Vec<AttemptId>,
     /// The attempts whose tasks were purged while their output was waiting for the archive.
     pub(crate) purged: Vec<AttemptId>,

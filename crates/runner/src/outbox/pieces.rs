@@ -13,13 +13,13 @@ use crate::store;
 
 /// Upper bound on the size of a piece, in bytes. A reader fetches whole pieces.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// Upper bound on the ended attempts in one batch.
+/// Upper bound on the finished attempts in one batch.
 const ENDED_MAX: usize = 4_096;
-/// Number of failed reads after which an ended attempt's output counts as lost, so that it does not stay in the queue forever.
+/// Number of failed reads after which a finished attempt's output counts as lost, so that it does not stay queued forever.
 const FAILURES_MAX: u32 = 100;
 
-/// Returns up to `bytes_max` of output. Running and ended attempts each get at least half of it if they need it. Running attempts
-/// share their part equally, and ended attempts are served oldest first, so that their directories can be removed.
+/// Returns up to `bytes_max` of output. Running and finished attempts each get at least half of it if they need it. Running
+/// attempts share their part equally, and finished attempts are served oldest first, so that their directories can be removed.
 pub(super) fn collect(outbox: &Outbox, bytes_max: u64) -> Vec<OutputPiece> {
     let (mut running, ended) = outbox.queue().pending(ENDED_MAX);
     let ended_bytes = ended.iter().map(|(_, upload)| upload.pending_bytes()).fold(0, u64::saturating_add);

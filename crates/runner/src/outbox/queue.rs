@@ -1,6 +1,7 @@
 //! The upload state of each attempt. Does no IO.
 //!
-//! The queue has an entry for each running attempt, and for each ended attempt with unarchived output. The ledger bounds the latter.
+//! The queue has an entry for each running attempt, and for each finished attempt with unarchived output. The ledger bounds the
+//! latter.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -11,9 +12,9 @@ use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 use serde::{Deserialize, Serialize};
 
-/// Size of the unarchived output that is worth an upload before the flush interval has passed, in bytes.
+/// Size of the unarchived output that triggers an upload before the flush interval has passed, in bytes.
 const URGENT_BYTES: u64 = 4 << 20;
-/// Number of ended attempts that is worth such an upload.
+/// Number of finished attempts that triggers such an upload.
 const URGENT_ATTEMPTS: usize = 1_024;
 /// Size that the retention limit charges for each attempt in addition to its output, in bytes.
 const ATTEMPT_BYTES: u64 = 4_096;
@@ -35,9 +36,9 @@ pub(crate) struct Upload {
     pub(super) archived: Progress,
     /// The furthest point that pieces were returned for.
     pub(super) offered: Progress,
-    /// The known size of the output, in bytes. It is final once the attempt has ended.
+    /// The known size of the output, in bytes. It is final once the attempt has finished.
     pub(super) end: u64,
-    /// Whether the task belongs to neither a schedule nor a run and, once the attempt has ended, it has not failed.
+    /// Whether the task belongs to neither a schedule nor a run and, once the attempt has finished, it has not failed.
     pub(super) is_bulk: bool,
     /// The attempt's end time in Unix milliseconds, and its key in [`Queue::ended`].
     pub(super) ended: Option<(u64, u64)>,
@@ -68,7 +69,7 @@ pub(crate) struct Queue {
     running: BTreeSet<AttemptId>,
     /// The running attempt that was measured last.
     measured_last: Option<AttemptId>,
-    /// The ended attempts, oldest first.
+    /// The finished attempts, oldest first.
     ended: BTreeMap<u64, AttemptId>,
     next_ended: u64,
     /// The attempts whose output was archived completely, until the owner loop takes them.
@@ -81,7 +82,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Creates a queue for a runner with these limits on the output of one attempt and of all ended attempts.
+    /// Creates a queue for a runner with these limits on the output of one attempt and of all finished attempts.
     pub(crate) fn new(output_bytes_max: u64, retention_bytes_max: u64) -> Self {
         Self { output_bytes_max, retention_bytes_max, ..Self::default() }
     }
@@ -91,7 +92,7 @@ impl Queue {
         self.running.insert(attempt);
     }
 
-    /// Records the end of an attempt. Returns true if it has output to archive.
+    /// Records that an attempt has finished. Returns true if it has output to archive.
     pub(crate) fn ended(&mut self, outcome: &Outcome, has_directory: bool) -> bool {
         let attempt = outcome.attempt;
         if !self.running.remove(&attempt) {
@@ -124,7 +125,7 @@ impl Queue {
         self.remove(attempt);
     }
 
-    /// Counts an ended attempt in the gap, once.
+    /// Counts a finished attempt in the gap, once.
     pub(super) fn lost(&mut self, attempt: AttemptId) {
         if let Some(upload) = self.uploads.get_mut(&attempt)
             && let Some((at_ms, _)) = upload.ended
@@ -182,7 +183,7 @@ impl Queue {
         OutputBacklog { attempts, is_urgent: attempts > 0 && (is_large || is_awaited) }
     }
 
-    /// Returns the running attempts that have unarchived output, and the oldest `ended_max` ended attempts.
+    /// Returns the running attempts that have unarchived output, and the oldest `ended_max` finished attempts.
     pub(super) fn pending(&self, ended_max: usize) -> (Uploads, Uploads) {
         let upload = |attempt: &AttemptId| Some((*attempt, *self.uploads.get(attempt)?));
         let running = self.running.iter().filter_map(upload).filter(|(_, upload)| upload.pending_bytes() > 0);

@@ -1,4 +1,4 @@
-//! The outcome of a process task: what its shim has recorded, or what can be derived if there is no record.
+//! The outcome of a process task: read from its shim's record, or derived if there is no record.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ const READ_TRIES: usize = 20;
 /// Interval between two attempts to read an outcome.
 const READ_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the outcome that the shim recorded. If there is none, ends the remaining processes and records an outcome itself.
+/// Returns the outcome that the shim recorded. If there is none, kills the remaining processes and records an outcome.
 pub(crate) async fn conclude(
     shims: &Shims,
     attempt: AttemptId,
@@ -87,7 +87,7 @@ async fn recorded_outcome(store: &Store, attempt: AttemptId) -> Option<Outcome> 
 }
 
 /// Records the outcome of an attempt if its shim has recorded none. Uses the outcome that the shim sent to the daemon instead, or
-/// derives an outcome from how the shim ended.
+/// derives an outcome from the shim's exit status.
 async fn record_replacement(store: &Store, attempt: AttemptId, shim_end: ShimEnd, now_ms: u64) -> Outcome {
     let (dir, held) = (store.attempt(attempt), store.clone());
     let made = blocking(move || {
@@ -137,7 +137,7 @@ impl ShimEnd {
     }
 }
 
-/// Returns how an attempt ended, and whether the node is responsible, if its shim reported nothing. `began` is true if the shim
+/// Returns an attempt's result, and whether the node is responsible, if its shim reported nothing. `began` is true if the shim
 /// had written its state, so that the task's program may have started.
 fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: bool) -> (AttemptEnd, bool) {
     let of_node = |what: &str, status: String| {
@@ -146,7 +146,7 @@ fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: 
     };
     match (request, status) {
         (Some(request), _) => (request.end.clone(), false),
-        // The started program is not a complete shim.
+        // The executed binary is not a working shim.
         (None, Some(status)) if !began => {
             of_node("cannot start shims: a shim exited immediately", status.to_string())
         }
@@ -154,7 +154,7 @@ fn derived_end(request: Option<&EndRequest>, status: Option<ExitStatus>, began: 
         (None, Some(status)) if status.code().is_some_and(|code| code != 0) => {
             of_node("could not supervise the attempt to completion", status.to_string())
         }
-        // Any process can have killed the shim, the task's own included.
+        // Any process can have killed the shim, including one of the task's.
         (None, _) => (AttemptEnd::Lost { reason: "the shim was killed".to_owned() }, false),
     }
 }

@@ -1,4 +1,4 @@
-//! Supervision of a running shim: forwards orders to it, receives its reports, and kills its processes if it does not.
+//! Supervision of a running shim: forwards commands to it, receives its reports, and kills its processes if it fails to.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -28,10 +28,10 @@ const KILL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Interval between two attempts to withdraw an overdue start from a shim that has sent nothing yet.
 const WITHDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Result of a shim that has ended.
+/// Result of a shim that has exited.
 #[derive(Clone, Debug)]
 pub(crate) struct ShimEnd {
-    /// The last request to end the attempt, if there was one.
+    /// The last termination request, if there was one.
     pub(super) request: Option<EndRequest>,
     /// Exit status of the shim; unknown if it was adopted.
     pub(super) status: Option<ExitStatus>,
@@ -39,8 +39,8 @@ pub(crate) struct ShimEnd {
     pub(super) words: Option<LastWords>,
 }
 
-/// Forwards deadlines and orders to the shim until it has ended. Returns none if the start was withdrawn instead, because the task
-/// had not begun by `start_by` or by the time at which it had to be gone.
+/// Forwards deadlines and commands to the shim until it has exited. Returns none if the start was withdrawn instead, because the
+/// task had not started by `start_by` or by its kill deadline.
 pub(crate) async fn supervise(
     store: &Store,
     attempt: AttemptId,
@@ -95,8 +95,8 @@ pub(crate) async fn supervise(
                 if rounds == 0 {
                     tracing::warn!(%attempt, "the shim did not terminate the attempt in time; killing the processes directly");
                 }
-                // The shim is killed last. Until then it can report why its processes survive. One that has not begun by now never
-                // will, and nobody else knows it.
+                // The shim is killed last, so that it can report why its processes survive. A shim that has not started by now
+                // never will, and no record identifies it.
                 if kill_round(store, attempt, rounds).await {
                     return Some(ShimEnd { request: control.request(), status: None, words: reader.last_words() });
                 }
@@ -118,7 +118,7 @@ struct ReportReader {
 }
 
 impl ReportReader {
-    /// Creates a reader for the connection `link`. If that fails, progress reports are missed, but nothing else.
+    /// Creates a reader for the connection `link`. If that fails, only the shim's reports are lost.
     fn new(link: &UnixStream) -> Self {
         let link = link.try_clone().and_then(tokio::net::UnixStream::from_std).ok();
         Self { link, pending: Vec::new(), last_words: None, preparing: None }
@@ -160,14 +160,14 @@ impl ReportReader {
         report
     }
 
-    /// Withdraws the start if the shim is still preparing it. Returns true if the task will never begin.
+    /// Withdraws the start if the shim is still preparing it. Returns true if the task will never start.
     fn withdraw(&self, link: &mut Option<UnixStream>) -> bool {
         let preparing = self.preparing == Some(true) && self.pending.is_empty();
         let socket = self.link.as_ref().filter(|_| preparing);
         socket.is_some_and(|socket| withdraw(socket, || tell(link, &Order::CancelStart)))
     }
 
-    /// Returns the message that an ended shim sent last, if it was not a report.
+    /// Returns the last message of an exited shim, if it was not a report.
     fn last_words(mut self) -> Option<LastWords> {
         // Reads from the socket directly, since the runtime may not have noticed new data yet. The socket does not block.
         let link = self.link.take().and_then(|link| link.into_std().ok());
@@ -180,15 +180,15 @@ impl ReportReader {
     }
 }
 
-/// Sends an order to the shim without blocking. If a stopped shim does not read, the daemon kills the processes itself later.
-/// Returns true if the order was sent.
+/// Sends a command to the shim without blocking. If a stopped shim does not read, the daemon kills the processes later. Returns
+/// true if the command was sent.
 fn tell(link: &mut Option<UnixStream>, order: &Order) -> bool {
     let Some(stream) = link else { return false };
-    // Writes to the socket directly, since the runtime refuses to until it has first seen the socket as writable.
+    // Write to the socket directly, since the runtime does not write until it has first seen the socket as writable.
     let told = line(order).and_then(|line| Ok(stream.write(&line)? == line.len()));
     match told {
         Ok(true) => return true,
-        // Keep the connection: a stopped shim that continues must receive the next order.
+        // Keep the connection: a stopped shim that resumes must receive the next command.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
         // A partial line would corrupt the next one.
         Ok(false) | Err(_) => *link = None,

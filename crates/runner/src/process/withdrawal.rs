@@ -1,4 +1,4 @@
-//! Withdrawal of a start that a slow or hung disk delays. Needs no access to the disk, and the task never begins afterwards.
+//! Withdrawal of a start that a slow or hung disk delays. Needs no disk access, and the task never starts afterwards.
 //!
 //! | stage of the start | decided by |
 //! |---|---|
@@ -36,10 +36,10 @@ impl Claim {
 
 /// Withdraws the start from a shim whose last message was [`PREPARING`](crate::shim::wire::PREPARING). `cancel` sends
 /// [`Order::CancelStart`](crate::shim::wire::Order::CancelStart), and returns true if it was sent. Returns true if the task will
-/// never begin.
+/// never start.
 ///
-/// The daemon writes its order and then looks for a message. The shim writes [`BEGINNING`](crate::shim::wire::BEGINNING) and then
-/// reads its orders. At least one of them therefore sees what the other has written.
+/// The daemon writes its command and then checks for a message. The shim writes [`BEGINNING`](crate::shim::wire::BEGINNING) and
+/// then reads its commands. At least one of them therefore sees what the other has written.
 pub(super) fn withdraw(socket: &impl AsFd, cancel: impl FnOnce() -> bool) -> bool {
     let is_silent =
         || recv(socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT).err() == Some(Errno::AGAIN);

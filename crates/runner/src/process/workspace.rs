@@ -12,7 +12,7 @@ use crate::attempt::{Ended, NodeProblem};
 use crate::fault::Fault;
 use crate::workspaces::OpenError;
 
-/// The state of the workspace with which a command starts. Only a cleanup starts unless it is ready.
+/// The state of the workspace with which a command starts. Only a cleanup starts with a workspace that is not ready.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Ready,

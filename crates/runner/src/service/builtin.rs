@@ -6,7 +6,7 @@ use proto::task::SleepPayload;
 
 use super::{Task, TaskService, Unfit, Work};
 
-/// Service `noop`: succeeds at once, whatever the payload.
+/// Service `noop`: succeeds immediately, regardless of the payload.
 #[derive(Clone, Copy, Debug)]
 pub struct Noop;
 

@@ -94,8 +94,8 @@ impl TaskService for Exec {
     }
 }
 
-/// Options of a command's payload that concern the whole task. They are not part of [`Process`], because programs build that type
-/// by naming every field.
+/// Options of a command's payload that concern the whole task. They are not part of [`Process`], because embedders construct that
+/// type with struct literals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct TaskOptions {
     #[serde(default)]

@@ -5,8 +5,8 @@ use futures::future::BoxFuture;
 use super::exec::TaskOptions;
 use super::{Process, Services, Task, Unfit, Work, WorkError};
 
-/// How the runner executes an attempt. Unlike [`Work`], which released programs match exhaustively, this type can gain variants
-/// and fields.
+/// The way in which the runner executes an attempt. Unlike [`Work`], which embedders match exhaustively, this type can gain
+/// variants and fields.
 pub(crate) enum Execution {
     /// A command under a shim.
     Command { process: Box<Process>, options: TaskOptions },

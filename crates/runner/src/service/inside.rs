@@ -51,7 +51,7 @@ impl Reports {
     /// Records which processes of the attempt this node is not permitted to kill.
     pub(crate) fn left(&self, left: Option<String>) {
         self.0.send_if_modified(|said| {
-            // Count a repeated description as news, so that a leader that missed it receives it.
+            // Count a repeated description as a change, so that a leader that missed it receives it.
             let news = left.is_some() || said.left.is_some();
             if news {
                 said.left = left;
@@ -72,8 +72,8 @@ impl Reports {
     }
 }
 
-/// Tells how long the node may still run an attempt, including its task's disconnect tolerance. Every heartbeat that a leader
-/// answers renews the time, and so does failsafe mode. A new leader with a lower `tasks.fence_after` shortens it.
+/// The time for which the node may still run an attempt, including its task's disconnect tolerance. Every heartbeat response from
+/// a leader renews it, and so does failsafe mode. A new leader with a lower `tasks.fence_after` shortens it.
 #[derive(Clone)]
 pub struct Right(Option<Source>);
 
@@ -98,8 +98,8 @@ impl Right {
         Self(None)
     }
 
-    /// Returns how long the attempt may still run if no further heartbeat is answered; zero after that. From then on, another
-    /// node may run the task's next attempt.
+    /// Returns how long the attempt may still run without another heartbeat response; zero after that. From then on, another node
+    /// may run the task's next attempt.
     pub fn left(&self) -> Duration {
         let Some(Source { permit, clock, ledger }) = &self.0 else { return Duration::ZERO };
         let Some(Permit { until, is_alone }) = *permit.borrow() else { return Duration::ZERO };
@@ -117,18 +117,18 @@ impl fmt::Debug for Right {
     }
 }
 
-/// Delays the end of an attempt while parts of it may still run, such as blocking threads, which do not end when the attempt's
-/// future is dropped.
+/// Delays the completion of an attempt while parts of it may still run, such as blocking threads, which do not stop when the
+/// attempt's future is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Holds(TaskTracker);
 
-/// Guard that delays the end of an attempt, held for example by one of its threads. The attempt has ended when the last guard is
-/// dropped.
+/// Guard that delays the completion of an attempt, held for example by one of its threads. The attempt has finished when the last
+/// guard is dropped.
 #[derive(Debug)]
 pub struct Hold(#[expect(dead_code, reason = "it holds by existing")] TaskTrackerToken);
 
 impl Holds {
-    /// Creates a guard that delays the end of the attempt.
+    /// Creates a guard that delays the completion of the attempt.
     pub fn hold(&self) -> Hold {
         Hold(self.0.token())
     }

@@ -1,4 +1,4 @@
-//! Runs one attempt in a shim, from reading the order to recording the outcome.
+//! Runs one attempt in a shim, from reading the start file to recording the outcome.
 
 use std::ffi::{CString, OsString};
 use std::fs;
@@ -30,7 +30,7 @@ use crate::store;
 pub(super) struct Reuse {
     /// The pool from which the fork server would take the shim.
     pub(super) pool: Pool,
-    /// The time by which the attempt must have ended.
+    /// The time by which the attempt must have finished.
     pub(super) until: Instant,
 }
 
@@ -42,8 +42,8 @@ pub(super) enum Finished {
     Reusable,
 }
 
-/// Runs the attempt with directory `dir`, and accepts orders on `listener`. `about` are environment variables that tell the task's
-/// program about its attempt, if this process does not have them itself.
+/// Runs the attempt with directory `dir`, and accepts commands on `listener`. `about` contains the environment variables that
+/// describe the attempt to the task's program, unless this process already has them.
 ///
 /// A result that cannot be written to the disk is sent to the daemon instead.
 pub(super) fn run(
@@ -115,32 +115,32 @@ pub(super) fn run(
         && !has_read_secrets
         && !capture.has_failed()
         && orders.is_undisturbed();
-    // A record asserts that the process tree is gone. If this process could not ensure that, the daemon does.
+    // A record asserts that the process tree has exited. If this process could not ensure that, the daemon does.
     if let Err(error) = left_alive.map_or_else(|| record(dir, &outcome, may_reuse), Err) {
         orders.end(&line(&LastWords { fault: None, outcome: Some(outcome) })?);
         return Err(error);
     }
-    // The order matters. A daemon sends an order before it reads the state file to kill the processes that the file names. So it
-    // either finds no file, or this shim finds the order and exits.
+    // The order matters. A daemon sends a command before it reads the state file to kill the processes that the file names.
+    // Either the daemon finds no file, or this shim finds the command and exits.
     if may_reuse && fs::remove_file(dir.join(store::SHIM_STATE)).is_ok() && orders.is_undisturbed() {
         return Ok(Finished::Reusable);
     }
     Ok(Finished::Exit(if capture.has_failed() { ExitCode::from(OUTPUT_LOST) } else { ExitCode::SUCCESS }))
 }
 
-/// Reads the attempt's order. Returns none if the start was cancelled.
+/// Reads the attempt's start file. Returns none if the start was canceled.
 fn read_order(dir: &Path, state: &ShimState) -> io::Result<Option<StartFile>> {
     match store::read(&dir.join(store::START)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // The check of a node looks for this file.
+            // The node health check expects this file.
             store::write_new(&dir.join(store::SHIM_STATE), state).map(|()| None)
         }
         read => read.map(Some),
     }
 }
 
-/// Makes the workspace of a task that has exited durable, and records the exit. Returns another end for a successful task if that
-/// fails or the workspace is too large.
+/// Makes the workspace of a task that has exited durable, and records the exit. Turns a success into a failure if that fails or
+/// the workspace is too large.
 fn settle_workspace(StartFile { attempt, task, .. }: &StartFile, end: End, started_ms: u64) -> End {
     let workspace = task.context.as_ref().and_then(|context| context.workspace.as_ref());
     let Some(workspace) = workspace.filter(|_| matches!(end.end, AttemptEnd::Exited { .. })) else {
@@ -160,7 +160,7 @@ fn settle_workspace(StartFile { attempt, task, .. }: &StartFile, end: End, start
     }
 }
 
-/// Reads the result of a task that has succeeded. Returns another end if the result is unusable.
+/// Reads the result of a task that has succeeded. Turns the success into a failure if the result is unusable.
 fn collect_result(task: &Task, end: End, stdout: &[u8]) -> (End, Option<Box<str>>) {
     let Some(context) = task.context.as_ref().filter(|_| end.end.is_success()) else { return (end, None) };
     match context.result(task.stage.identity.map(|(user, _)| user), stdout) {

@@ -1,4 +1,4 @@
-//! New processes that continue the program of this one, which has a single thread.
+//! Forking of this process, which must have a single thread.
 
 use std::ffi::{c_int, c_void};
 use std::io;
@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::Pid;
 
-/// Starts a copy of this process that does `work` and ends. Returns its id.
+/// Forks a child process that runs `work` and exits. Returns its ID.
 pub(super) fn start(work: impl FnOnce() -> io::Result<()>) -> io::Result<Pid> {
     if let Some(pid) = split()? {
         return Ok(pid);
@@ -20,7 +20,7 @@ pub(super) fn start(work: impl FnOnce() -> io::Result<()>) -> io::Result<Pid> {
     std::process::exit(i32::from(!matches!(done, Ok(Ok(())))))
 }
 
-/// Goes on in two processes. Returns the id of the new one, and none in the new one itself.
+/// Forks. Returns the child's ID in the parent, and none in the child.
 pub(super) fn split() -> io::Result<Option<Pid>> {
     Ok(match fork::fork()? {
         Fork::Parent(pid) => Some(Pid::from_raw(pid)),

@@ -1,9 +1,9 @@
-//! The init: process 1 of a PID namespace. Starts a task, reaps processes, and dies with its shim. Its death ends every process in
-//! the namespace, and the kernel reports it only once they are all gone.
+//! The init: process 1 of a PID namespace. Starts a task, reaps processes, and dies with its shim. When it exits, the kernel
+//! kills every process in the namespace, and reports the init's exit only after all of them have exited.
 //!
-//! The init reports the exit of the task's main process to the shim, which decides how long the other processes may run. When none
-//! is left, the init waits for the shim's next task, or exits if the task has changed the init or left anything behind in the
-//! namespaces.
+//! The init reports the exit of the task's main process to the shim, which decides how long the other processes may run. When
+//! none is left, the init waits for the shim's next task, or exits if the task has changed the init or left anything behind in
+//! the namespaces.
 
 use std::ffi::OsString;
 use std::fs;
@@ -31,7 +31,7 @@ use super::{fork, message, signals};
 use crate::fault::Fault;
 use crate::pids::Position;
 
-/// Order to send SIGTERM to all processes of the task.
+/// Command to send SIGTERM to all processes of the task.
 pub(super) const TERMINATE: u8 = b't';
 
 /// Process id at which the kernel continues after it has reached `pid_max` (`RESERVED_PIDS`).
@@ -52,7 +52,7 @@ pub(super) struct Assignment {
     pub(super) position: Position,
 }
 
-/// A message of an init to its shim. One of the first three says how the task's main process has ended.
+/// A message from an init to its shim. The first three variants report the result of the task's main process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Report {
     Failed(Fault),
@@ -97,7 +97,7 @@ pub(super) fn run(mut link: &UnixStream) -> io::Result<()> {
             }
             Err(fault) => reports = line(&Report::Failed(fault))?,
         }
-        // A process that has entered the namespace from outside is no child of the init.
+        // A process that has entered the namespace from outside is not a child of the init.
         let is_reusable = kill(ALL_OTHERS, None) == Err(Errno::ESRCH)
             && mounts.as_ref().is_some_and(|mounts| !mounts.has_changed())
             && settings.are_current();
@@ -121,8 +121,7 @@ fn receive(mut link: &UnixStream) -> io::Result<Option<(Assignment, [OwnedFd; 3]
     Ok(Some((serde_json::from_slice(&json)?, pipes)))
 }
 
-/// Reaps processes until none is left, and leaves the reports that are not sent yet in `reports`. Returns false if the shim has
-/// ended.
+/// Reaps processes until none is left, and leaves the unsent reports in `reports`. Returns false if the shim has exited.
 fn supervise(
     program: stage::Started,
     mut link: &UnixStream,

@@ -39,7 +39,7 @@ impl Mask {
         if value.len() < PART_BYTES_MIN {
             return;
         }
-        // Forms encode a space as a plus sign.
+        // HTML forms encode a space as a plus sign.
         self.plain.insert(value.iter().map(|byte| if *byte == b' ' { b'+' } else { *byte }).collect());
         let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
         self.encoded.extend([hex.to_ascii_uppercase(), hex].map(|hex| (hex.into_bytes(), [0, 0])));
@@ -96,7 +96,7 @@ type Escape = fn(&[u8]) -> Option<(Vec<u8>, usize)>;
 #[derive(Default)]
 struct View {
     bytes: Vec<u8>,
-    /// The part of the output that each byte stands for.
+    /// The range of the output from which each byte was decoded.
     sources: Vec<Range<usize>>,
 }
 

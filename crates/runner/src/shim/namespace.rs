@@ -1,4 +1,4 @@
-//! The shim's side of a PID namespace: starts its init, sends it tasks and orders, and reads its reports.
+//! The shim's side of a PID namespace: starts its init, sends it tasks and commands, and reads its reports.
 
 use std::fs;
 use std::io::{self, Write};
@@ -53,7 +53,7 @@ impl Init {
         Ok(Self { pid, id, link, pending: Vec::new(), is_closed: false })
     }
 
-    /// Sends the next task, which the init starts when it is told to begin. The message is the length and then the JSON.
+    /// Sends the next task, which the init starts on the begin command. The message is the length followed by the JSON.
     pub(super) fn assign(&mut self, assignment: &Assignment, streams: Streams<'_>) -> io::Result<()> {
         let json = serde_json::to_vec(assignment)?;
         let bytes = [&json.len().to_ne_bytes(), json.as_slice()].concat();
@@ -62,7 +62,7 @@ impl Init {
         self.link.write_all(&bytes[sent..])
     }
 
-    /// Sends an order. Does not block, and ignores an init that has exited.
+    /// Sends a command. Does not block, and ignores an init that has exited.
     pub(super) fn tell(&self, order: u8) {
         let _ = send(&self.link, &[order], SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }

@@ -1,4 +1,4 @@
-//! The shim's socket, over which daemons send orders and receive reports.
+//! The shim's socket, over which daemons send commands and receive reports.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,7 +12,7 @@ const CALLERS_MAX: usize = 8;
 /// Upper bound on waiting for a caller to read more of the last line, which can exceed the socket's buffer.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connections over which the daemon sends orders to a shim, and receives its reports.
+/// Connections over which the daemon sends commands to a shim, and receives its reports.
 #[derive(Debug)]
 pub(super) struct Orders {
     listener: UnixListener,
@@ -21,7 +21,7 @@ pub(super) struct Orders {
     new_callers: bool,
     /// Number of connections so far.
     accepted: usize,
-    /// True if an order other than [`Order::Extend`] has arrived.
+    /// True if a command other than [`Order::Extend`] has arrived.
     is_interrupted: bool,
 }
 
@@ -45,7 +45,7 @@ impl Orders {
         listener.into_iter().chain(self.callers.iter().map(|caller| caller.stream.as_fd()))
     }
 
-    /// Returns all orders that have arrived. Does not block.
+    /// Returns all commands that have arrived. Does not block.
     pub(super) fn take(&mut self) -> Vec<Order> {
         self.accept();
         let mut orders = Vec::new();
@@ -54,14 +54,14 @@ impl Orders {
         orders
     }
 
-    /// Returns true if the daemon that started the attempt is still connected, is the only one that ever was, and has not tried to
-    /// end the attempt. Discards the orders that have arrived.
+    /// Returns true if the daemon that started the attempt is still connected, has been the only caller, and has not tried to
+    /// terminate the attempt. Discards the commands that have arrived.
     pub(super) fn is_undisturbed(&mut self) -> bool {
         self.take();
         self.accepted == 1 && self.callers.len() == 1 && !self.is_interrupted
     }
 
-    /// Sends a line about the progress of the start to all callers. Does not block, and does not discard unread orders.
+    /// Sends a line about the progress of the start to all callers. Does not block, and does not discard unread commands.
     ///
     /// # Errors
     /// A caller that is still connected may have missed the line.
@@ -91,7 +91,7 @@ impl Orders {
         }
     }
 
-    /// Sends `status` to every caller that asked for it. Does not block: a caller that cannot receive the line is disconnected.
+    /// Sends `status` to every caller that requested it. Does not block: a caller that cannot receive the line is disconnected.
     pub(super) fn answer(&mut self, status: ShimStatus) {
         self.callers.retain_mut(|caller| {
             let asked = std::mem::take(&mut caller.asks);
@@ -106,7 +106,7 @@ impl Orders {
 
     /// Sends the last line to all callers, including those that are just connecting.
     pub(super) fn end(&mut self, line: &[u8]) {
-        // Accepts waiting connections; orders have no effect any more.
+        // Accept pending connections; commands no longer have any effect.
         drop(self.take());
         for Caller { stream, .. } in &mut self.callers {
             let _ = stream
@@ -127,7 +127,7 @@ impl Orders {
 }
 
 impl Caller {
-    /// Reads the caller's orders. Returns false if the connection is closed.
+    /// Reads the caller's commands. Returns false if the connection is closed.
     fn read(&mut self, orders: &mut Vec<Order>) -> bool {
         let mut chunk = [0; 4096];
         let open = loop {

@@ -80,19 +80,19 @@ impl ProgressPipe {
         self.latest.count != before
     }
 
-    /// Processes the rest after the last line break. Called when no process writes any more.
+    /// Processes the data after the last line break. Called when no writer is left.
     pub(super) fn end(&mut self) {
         if let Some(line) = self.lines.rest() {
             merge_line(&mut self.latest, &line);
         }
     }
 
-    /// Sets the description of processes that this node is not permitted to kill, for the next report. Set again as long as such
-    /// processes exist, because reports can be lost.
+    /// Sets the description of processes that this node is not permitted to kill, for the next report. Called repeatedly while
+    /// such processes exist, because reports can be lost.
     pub(super) fn set_left(&mut self, left: Option<String>) {
         if left.is_some() || self.latest.left.is_some() {
             self.latest.left = left;
-            // Receivers recognise new reports by their count.
+            // Receivers recognize new reports by their count.
             self.latest.count += 1;
             self.unsent = true;
         }
@@ -123,7 +123,7 @@ impl ProgressPipe {
 #[derive(Debug, Default)]
 struct Lines {
     pending: Vec<u8>,
-    /// True if the present line is too long; the rest of it is skipped.
+    /// True if the current line is too long; the rest of it is skipped.
     skipping: bool,
 }
 

@@ -40,7 +40,7 @@ pub(super) fn run(shim: &mut Shim, forked: Forked) -> io::Result<ExitCode> {
             Finished::Reusable if shim.init.is_some() || settings.are_current() => {}
             Finished::Reusable => return Ok(ExitCode::SUCCESS),
         }
-        // The outcome is recorded. After a failure, the shim's exit tells the daemon so.
+        // The outcome is recorded. If this fails, the daemon learns of it from the shim's exit.
         let Ok(Some(next)) = next_order(shim, &server, start.id, &mut bytes) else {
             return Ok(ExitCode::SUCCESS);
         };
@@ -48,7 +48,7 @@ pub(super) fn run(shim: &mut Shim, forked: Forked) -> io::Result<ExitCode> {
     }
 }
 
-/// Reports that the order `id` is complete, and waits for another one. Returns none if the shim must exit.
+/// Reports that request `id` is complete, and waits for another one. Returns none if the shim must exit.
 fn next_order(
     shim: &Shim,
     server: &OwnedFd,
@@ -67,7 +67,7 @@ fn next_order(
     drop(theirs);
     let mut fds = [ours.as_fd(), shim.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
     let _ = poll(&mut fds, IDLE_TIMEOUT_MS);
-    // From here on, sending fails. An order is therefore either read below or passed to another shim.
+    // From here on, sending fails. A request is therefore either read below or passed to another shim.
     shutdown(&ours, Shutdown::Read)?;
     Ok(receive(ours.as_fd(), bytes)?.and_then(|(start, listener)| Some((start, listener?))))
 }

@@ -1,10 +1,10 @@
-//! The fork server: the process whose copies become shims, so that the program is loaded once and not for each task.
+//! The fork server: the process from which shims are forked, so that the binary is loaded once and not for each task.
 //!
 //! The server's standard input is a socket to the daemon. Each [`Start`] arrives with the attempt's socket, and is passed to an
-//! [idle](super::reuse) shim or to a new one. The server responds with an [`Ended`] when the shim has finished the attempt. If the
-//! server is killed, its busy shims keep running, and the daemon starts another server. The server exits with the daemon.
+//! [idle](super::reuse) shim or to a new one. The server responds with an [`Ended`] when the shim has finished the attempt. If
+//! the server is killed, its busy shims keep running, and the daemon starts another server. The server exits with the daemon.
 //!
-//! After an upgrade of the program's file, the server can be of another release than the daemon. New fields of messages are optional.
+//! After the binary is upgraded, the server can be of a different release than the daemon. New fields of messages are optional.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -30,16 +30,16 @@ const IDLE_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ready;
 
-/// Order to supervise an attempt.
+/// A request to supervise an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
-    /// Number by which the daemon knows this order.
+    /// The daemon's ID for this request.
     pub(crate) id: u64,
-    /// The attempt's directory. Any bytes, as the other values here.
+    /// The attempt's directory. Like the variables, it need not be valid UTF-8.
     pub(crate) dir: OsString,
-    /// Environment variables that tell the task's program about its attempt.
+    /// Environment variables that describe the attempt to the task's program.
     pub(crate) variables: Vec<(OsString, OsString)>,
-    /// The pool from which the shim may come, and to which it may return. Without one, the attempt gets a shim of its own, which
+    /// The pool from which the shim may come, and to which it may return. Without one, the attempt gets a dedicated shim, which
     /// syncs the outcome. Daemons of older releases set none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pool: Option<Pool>,
@@ -59,23 +59,23 @@ pub(crate) struct Ended {
     pub(crate) how: How,
 }
 
-/// How a shim has ended. A shim that has become idle counts as `Exited(0)`.
+/// The exit status of a shim. A shim that has become idle counts as `Exited(0)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum How {
     Exited(i32),
     Signaled(i32),
-    /// There was none: the system refused another process with this error number.
+    /// The fork failed with this error number.
     Refused(i32),
 }
 
-/// Message of a shim that has completed the order `id`. It comes with the socket on which the shim awaits the next order.
+/// Message from a shim that has completed request `id`. It carries the socket on which the shim awaits the next request.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Idle {
     pub(super) pid: i32,
     pub(super) id: u64,
 }
 
-/// The first order of a new shim.
+/// The first request of a new shim.
 #[derive(Debug)]
 pub(super) struct Forked {
     pub(super) start: Start,
@@ -88,14 +88,14 @@ pub(super) struct Forked {
 /// The shims of the server.
 #[derive(Debug, Default)]
 struct Shims {
-    /// The order of each busy shim, and the pool to which it may return.
+    /// The request ID of each busy shim, and the pool to which it may return.
     busy: HashMap<Pid, (u64, Option<Pool>)>,
     /// Idle shims with their sockets, most recently used last.
     idle: Vec<(Pid, Pool, OwnedFd)>,
 }
 
 impl Shims {
-    /// Passes an order to an idle shim. Returns false if there is none.
+    /// Passes a request to an idle shim. Returns false if there is none.
     fn reuse(&mut self, start: &Start, listener: &OwnedFd) -> bool {
         while let Some(index) = self.idle.iter().rposition(|(_, pool, _)| start.pool == Some(*pool)) {
             let (pid, _, socket) = self.idle.remove(index);
@@ -119,20 +119,20 @@ impl Shims {
         true
     }
 
-    /// Removes a shim that has exited. Returns the ID of its order, unless it was idle.
+    /// Removes a shim that has exited. Returns the ID of its request, unless it was idle.
     fn remove(&mut self, pid: Pid) -> Option<u64> {
         self.idle.retain(|(idle, ..)| *idle != pid);
         self.busy.remove(&pid).map(|(id, _)| id)
     }
 
-    /// Excludes all present shims from reuse. An idle shim exits when its socket is closed.
+    /// Excludes all existing shims from reuse. An idle shim exits when its socket is closed.
     fn retire_all(&mut self) {
         self.idle.clear();
         self.busy.values_mut().for_each(|(_, pool)| *pool = None);
     }
 }
 
-/// Serves orders until the daemon has closed the socket. Returns the first order in each new process, and none in the server itself.
+/// Serves requests until the daemon closes the socket. Returns the first request in each forked process, and none in the server.
 pub(super) fn run() -> io::Result<Option<Forked>> {
     prctl::set_name(c"taskd-shims")?;
     // Leaves the daemon's session, so that Ctrl-C in its terminal does not reach this process.
@@ -142,7 +142,7 @@ pub(super) fn run() -> io::Result<Option<Forked>> {
     }
     let signals = signals::block(&[Signal::SIGCHLD])?;
     let daemon = io::stdin().as_fd().try_clone_to_owned()?;
-    // The daemon would not notice the end of the server if shims inherited the socket.
+    // The daemon would not notice the server's exit if shims inherited the socket.
     dup2_stdin(File::open("/dev/null")?)?;
     let (from_shims, server) = message::pair()?;
     let mounts = MountWatch::open()?;
@@ -150,7 +150,7 @@ pub(super) fn run() -> io::Result<Option<Forked>> {
     let mut shims = Shims::default();
     let mut bytes = vec![0; message::BYTES_MAX];
     loop {
-        // The mounts come last, so that every change that preceded an order is seen together with that order.
+        // The mounts come last, so that every change that preceded a request is seen together with that request.
         let [a, b, c] = [daemon.as_fd(), signals.as_fd(), from_shims.as_fd()];
         let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let mut fds = [readable(a), readable(b), readable(c), mounts.poll_fd()];

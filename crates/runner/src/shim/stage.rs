@@ -1,13 +1,13 @@
 //! The last step before a task's program: reads secrets, and sets limits, user, file mode mask and signals in the task's own
 //! process, which the program then replaces.
 //!
-//! The process has a socket to the one that has started it, and says [`READY`] there when taskd's part is done, followed by a
+//! The process has a socket to its parent, on which it writes [`READY`] when taskd's preparation is complete, followed by a
 //! [`Fault`] if the program could not be executed. The program does not inherit the socket.
 //!
-//! **Invariant** nothing that a task's submitter chooses affects this process before it has become the task's user. Until then it
-//! often runs as root, and the system's loader and libraries obey variables such as `LD_PRELOAD`. So the task's variables are set
-//! only for the program. The shim and the init never get them either: they keep the daemon's own environment, which its operator
-//! has chosen for just these rights, and hand it on.
+//! **Invariant** nothing that a task's submitter chooses affects this process before it has switched to the task's user. Until
+//! then it often runs as root, and the system's loader and libraries honor variables such as `LD_PRELOAD`. The task's variables
+//! are therefore set only for the program. The shim and the init never get them either: they retain and pass on the daemon's
+//! environment, which the operator has chosen for these privileges.
 
 use std::convert::Infallible;
 use std::ffi::OsStr;
@@ -39,13 +39,13 @@ use crate::cgroup::Group;
 use crate::fault::{Fault, Step};
 use crate::secrets::Wanted;
 
-/// Message that lets a prepared process begin. If the socket is closed instead, it ends.
+/// Message that lets a prepared process proceed. If the socket is closed instead, the process exits.
 pub(super) const BEGIN: u8 = b'b';
 /// Stack size of a process that shares the init's memory, in bytes, besides its arguments. It needs less than a tenth of this.
 const STACK_BYTES: usize = 256 * 1024;
-/// Text that tells the starting process that taskd's own preparation is done. Failures after it can be the task's own.
+/// Signals to the parent process that taskd's preparation is complete. Later failures can be the task's fault.
 const READY: &str = "+";
-/// Upper bound on the answer, in bytes. Longer than any [`Fault`], and shorter than a socket's buffer, so that the writer never
+/// Upper bound on the response, in bytes. Longer than any [`Fault`], and shorter than a socket's buffer, so that the writer never
 /// blocks.
 const SAID_BYTES_MAX: u64 = 4096;
 
@@ -87,7 +87,7 @@ pub(super) struct Streams<'s> {
 pub(super) enum Starter {
     /// The shim, without a PID namespace. The new process waits for [`Started::begin`].
     Shim,
-    /// The init, which has been told to begin.
+    /// The init, which has already received the begin command.
     Init,
 }
 
@@ -99,15 +99,15 @@ pub(super) struct Started {
 }
 
 impl Started {
-    /// Lets a process that the shim has started begin. A process that has ended meanwhile is reaped like any other.
+    /// Lets a process that the shim has started proceed. A process that has exited meanwhile is reaped like any other.
     pub(super) fn begin(&self) {
         let _ = (&self.link).write_all(&[BEGIN]);
     }
 
-    /// Returns the fault that prevented the program from starting, if any. Its process must have ended.
+    /// Returns the fault that prevented the program from starting, if any. Its process must have exited.
     pub(super) fn fault(self) -> Option<Fault> {
         let mut text = String::new();
-        // The only writer has ended, so this does not block.
+        // The only writer has exited, so this does not block.
         let read = self.link.take(SAID_BYTES_MAX).read_to_string(&mut text);
         let said = read.and_then(|_| match text.strip_prefix(READY) {
             Some("") => Ok(None),
@@ -118,18 +118,18 @@ impl Started {
     }
 }
 
-/// Returns the fault of a process that did not get as far as the task's program.
+/// Returns the fault of a process that failed before executing the task's program.
 fn unprepared(error: &io::Error) -> Fault {
     Fault::own("prepare the task's program", error)
 }
 
-/// Waits for the shim to let this process begin. Returns false if it must not.
+/// Waits for the shim to let this process proceed. Returns false if it must not.
 pub(super) fn may_begin(mut link: &UnixStream) -> bool {
     let mut order = [0];
     matches!(link.read(&mut order), Ok(1)) && order == [BEGIN]
 }
 
-/// Starts the process that applies the task's settings and then executes its program, in a session of its own.
+/// Starts the process that applies the task's settings and then executes its program, in a new session.
 pub(super) fn start(task: &Task, streams: Streams<'_>, starter: Starter) -> Result<Started, Fault> {
     let (link, theirs) = socket_pair().map_err(|error| unprepared(&error))?;
     // A secret must not enter a reusable init, and the paths of a context are known only in the task's process.
@@ -194,7 +194,7 @@ struct Launch<'l> {
 }
 
 impl Launch<'_> {
-    /// Applies the settings and executes the program. Returns only if that fails, or if the program must not begin.
+    /// Applies the settings and executes the program. Returns only if that fails, or if the program must not start.
     fn run(&self) -> io::Result<()> {
         let mut link = self.link;
         setsid()?;
@@ -260,7 +260,7 @@ impl Launch<'_> {
             enter()?;
         }
         if let Some((user, group)) = stage.identity {
-            // The order matters: only root may do the first two.
+            // The order matters: the first two calls require root.
             setgroups(&self.groups)
                 .and_then(|()| setgid(Gid::from_raw(group)))
                 .and_then(|()| setuid(Uid::from_raw(user)))
@@ -268,12 +268,12 @@ impl Launch<'_> {
                     Fault::new(Step::User, format!("switch to user {user}"), &error.into(), asked)
                 })?;
         }
-        // Entered as root, the directory would open everything below it whose parents are closed to the user.
+        // Entering as root would give the user access to a directory whose parents it may not traverse.
         if !enters_first {
             enter()?;
         }
-        // Until the program is there, this process does not look like the task's. So it ends with the one that has started it,
-        // which is known. The program keeps this, as long as it changes no user. A change of user has cleared an earlier setting.
+        // Until `exec`, this process cannot be recognized as the task's, so it must die with its parent, which is recorded. The
+        // program retains this setting unless it switches users. The user switch above has cleared any earlier setting.
         if self.shim.is_some_and(|shim| prctl::set_pdeathsig(Signal::SIGKILL).is_err() || getppid() != shim) {
             return Err(Fault::own("start the task under its shim", &io::ErrorKind::NotFound.into()));
         }
@@ -302,7 +302,7 @@ fn limits(resources: &ResourceLimits) -> [(Resource, &'static str, Option<u64>);
     ]
 }
 
-/// Sets the soft and the hard limit, so that the task cannot raise it again; never above the present hard limit.
+/// Sets the soft and the hard limit, so that the task cannot raise it again; never above the current hard limit.
 fn set(resource: Resource, limit: u64) -> io::Result<()> {
     let limit = getrlimit(resource).maximum.map_or(limit, |maximum| limit.min(maximum));
     // SIGKILL follows SIGXCPU one second later, so that a program can handle the first.

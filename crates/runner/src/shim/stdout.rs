@@ -18,7 +18,7 @@ pub(super) struct StdoutPipe {
 }
 
 impl StdoutPipe {
-    /// Creates the pipe, and returns its end for the command.
+    /// Creates the pipe, and returns its write end for the command.
     pub(super) fn open(&mut self) -> io::Result<PipeWriter> {
         let (pipe, writer) = io::pipe()?;
         fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;

@@ -1,4 +1,4 @@
-//! The shim's owner loop: moves output, obeys orders, and enforces deadlines until the process tree is gone.
+//! The shim's owner loop: captures output, executes commands, and enforces deadlines until the process tree has exited.
 
 use std::fs;
 use std::io::{self, PipeReader, Read};
@@ -32,7 +32,7 @@ use crate::{proc, store};
 
 /// Interval between two rounds of SIGKILL for a process tree that may still fork.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time after which a killed process tree should be gone. Processes that survive it are reported.
+/// Time within which a killed process tree should exit. Processes that survive it are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between two rounds of SIGKILL after [`KILL_TIMEOUT`].
 const KILL_INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -75,7 +75,7 @@ impl Drop for Shim {
     }
 }
 
-/// Facts about an attempt that a [`Supervisor`] collects besides its end.
+/// Information about an attempt that a [`Supervisor`] collects in addition to its result.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     /// The processes that outlived the main process and had to be killed.
@@ -85,7 +85,7 @@ pub(super) struct Observed {
     pub(super) checkpoint: Option<Checkpoint>,
     /// The standard output, if it is the task's result.
     pub(super) stdout: Vec<u8>,
-    /// The kind of attempts that the shim could run next. None unless all processes have exited by themselves.
+    /// The pool to which the shim can return. None unless all processes have exited without being terminated.
     pub(super) pool: Option<Pool>,
 }
 
@@ -94,7 +94,7 @@ pub(super) enum NotStarted {
     Failed(Fault),
     /// The deadline is too close.
     TooLate,
-    /// The daemon has cancelled the start, and concludes the attempt itself.
+    /// The daemon has canceled the start, and reports the attempt's outcome itself.
     Cancelled,
 }
 
@@ -150,7 +150,7 @@ impl<'c> Supervisor<'c> {
         task.env.push((PROGRESS_VARIABLE.to_owned(), PROGRESS_FD.to_string()));
         let tree = Tree::prepare(task, start, streams, &mut shim.init)?;
         drop((output_writer, stdout_writer, progress_writer));
-        // The order matters: whoever renames the start file finds either this state, or a shim that starts nothing.
+        // The order matters: a daemon that renames the start file finds either this state, or a shim that starts nothing.
         let state = ShimState { tree: tree.root(), ..state };
         let recorded = store::write_new(&dir.join(store::SHIM_STATE), &state);
         let renamed = recorded.is_ok() && !dir.join(store::START).try_exists()?;
@@ -160,11 +160,11 @@ impl<'c> Supervisor<'c> {
         let received = orders.take();
         if renamed || received.contains(&Order::CancelStart) {
             tree.abandon()?;
-            // Nothing has begun, and the daemon looks for this file to learn that.
+            // Nothing has started, which the daemon infers from the absence of this file.
             store::ignore_absent(fs::remove_file(dir.join(store::SHIM_STATE)))?;
             return Err(NotStarted::Cancelled);
         }
-        // The disk may have taken long.
+        // The disk access may have been slow.
         let now = clock.now();
         termination.wake(now, received);
         if recorded.is_err() || !termination.may_start(now) {
@@ -177,7 +177,7 @@ impl<'c> Supervisor<'c> {
         Ok(Self { shim, tree, termination, orders, output, output_open, capture, stdout, progress })
     }
 
-    /// Supervises the process tree until all of it is gone, and returns its end.
+    /// Supervises the process tree until all of it has exited, and returns its result.
     pub(super) fn finish(mut self, observed: &mut Observed) -> io::Result<End> {
         let end = self.supervise(observed);
         observed.checkpoint = self.progress.latest().checkpoint.clone();
@@ -203,7 +203,7 @@ impl<'c> Supervisor<'c> {
         let mut now = self.wake();
         loop {
             self.tree.reap()?;
-            // The task's own end counts unless it was ordered to end before.
+            // The task's own exit status counts, unless its termination began first.
             if end.is_none() {
                 if let Some(reason) = self.termination.reason() {
                     end = Some(reason.clone().into());
@@ -213,11 +213,11 @@ impl<'c> Supervisor<'c> {
                 }
             }
             if self.tree.is_gone() {
-                // Reads at most what a pipe can hold: a process outside the tree may have inherited the pipe and write for ever.
+                // Read at most what a pipe can hold: a process outside the tree may have inherited the pipe and write forever.
                 self.pump(PIPE_BYTES_MAX / CHUNK_BYTES);
                 self.progress.pump(PIPE_BYTES_MAX / CHUNK_BYTES);
                 self.progress.end();
-                // An end that was not observed never counts as a success.
+                // An exit that was not observed never counts as a success.
                 return Ok(end.unwrap_or_else(|| {
                     let reason = "the node could not collect the exit status".to_owned();
                     End { node_failed: true, ..AttemptEnd::Lost { reason }.into() }
@@ -226,7 +226,7 @@ impl<'c> Supervisor<'c> {
             let step = self.termination.step(now);
             if step != Step::Wait && std::mem::take(&mut in_grace) {
                 observed.leftovers = self.tree.leftovers();
-                // Work that a cancellation cuts short must not count as a success, which would start its dependents.
+                // Work that a cancellation interrupts must not count as a success, which would start its dependents.
                 if observed.leftovers.is_some() && self.termination.reason() == Some(&AttemptEnd::Cancelled) {
                     end = Some(AttemptEnd::Cancelled.into());
                 }
@@ -266,8 +266,8 @@ impl<'c> Supervisor<'c> {
         }
     }
 
-    /// Applies the waiting orders, and returns the time for the next decision. A later reading of the clock could include a suspend
-    /// that is not accounted for yet.
+    /// Applies the pending commands, and returns the time for the next decision. A later reading of the clock could include a
+    /// suspend that is not accounted for yet.
     fn wake(&mut self) -> Instant {
         // The order matters: suspended time must not be added to a deadline that the daemon sent after the suspend.
         let orders = self.orders.take();
@@ -368,7 +368,7 @@ mod tests {
         let mut shim = Shim::new(proc::boot_id()).unwrap();
         let mut orders = Orders::new(UnixListener::bind(dir.path().join("ctl")).unwrap()).unwrap();
         let mut capture = Capture::new(dir.path(), 1024);
-        // As good as a full disk.
+        // A missing directory simulates a full disk.
         let gone = dir.path().join("gone");
         let state = ShimState { boot: proc::boot_id(), shim: shim.id, tree: None, started_ms: None };
         let started = Supervisor::start(&mut shim, &gone, &start, state, &mut orders, &mut capture).map(drop);

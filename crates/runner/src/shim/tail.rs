@@ -71,7 +71,7 @@ impl Tail {
 }
 
 /// Returns the tail of the stored output in `dir`, if the attempt's start requested one. This replaces the tail of a shim that
-/// was killed. The start must have been [cancelled](crate::leftovers::cancel_start). Blocking.
+/// was killed. The start must have been [canceled](crate::leftovers::cancel_start). Blocking.
 pub(crate) fn recover(dir: &Path) -> Option<Box<str>> {
     let start: StartFile = store::read(&dir.join(store::START_CANCELLED)).ok()?;
     let tail = start.wants_tail.then(|| stored(dir).ok()?.into_text())??;

@@ -11,7 +11,7 @@ use crate::loss::Loss;
 use crate::suspend::{WAKE_INTERVAL, suspended};
 
 /// Time that processes may continue to run after the task's main process has exited. Long enough for a compressor or a logger to
-/// drain its pipe, and short enough that a forgotten daemon does not hold the task's slot and locks for long.
+/// drain its pipe, and short enough that a stray daemon does not hold the task's slot and locks for long.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 
 /// The signal that is due now.
@@ -33,7 +33,7 @@ pub(super) struct Termination {
     fence_grace: Duration,
     /// Time between SIGTERM and SIGKILL after a timeout, and for leftover processes.
     grace: Duration,
-    /// How the main process has exited, and the time until which the other processes may run.
+    /// The result of the main process, and the time until which the other processes may run.
     exited: Option<(AttemptEnd, Instant)>,
     ending: Option<Ending>,
     /// The time of the last wake-up. Set only while the node is alone.
@@ -63,7 +63,7 @@ impl Termination {
         }
     }
 
-    /// Sets the grace period for every end except the expiry of the fence.
+    /// Sets the grace period for every termination except the expiry of the fence.
     pub(super) fn with_stop_grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
     }
@@ -79,8 +79,8 @@ impl Termination {
         self.awake_at = is_alone.then_some(now);
     }
 
-    /// Records a wake-up, and applies the orders that were waiting at `now`. If the node has been alone since the previous wake-up,
-    /// suspended time is added to the fence and the progress timeout.
+    /// Records a wake-up, and applies the commands that were pending at `now`. If the node has been alone since the previous
+    /// wake-up, suspended time is added to the fence and the progress timeout.
     pub(super) fn wake(&mut self, now: Instant, orders: Vec<Order>) {
         let is_cleared = orders.iter().any(|order| matches!(order, Order::Extend { is_alone: false, .. }));
         if let Some(awake_at) = self.awake_at.as_mut().filter(|_| !is_cleared) {
@@ -98,7 +98,7 @@ impl Termination {
                 }
                 Order::Terminate { grace_ms, end } => self.end(now, Duration::from_millis(grace_ms), end),
                 Order::Kill { end } => self.end(now, Duration::ZERO, end),
-                // `Orders` answers the first, and the second matters only before the task begins.
+                // `Orders` handles the first, and the second matters only before the task starts.
                 Order::Describe | Order::CancelStart => {}
             }
         }
@@ -112,7 +112,7 @@ impl Termination {
     }
 
     /// Records the exit of the main process, which starts the grace period of the remaining processes. The fence, the run timeout
-    /// and requests to end still apply, but no more progress is expected.
+    /// and termination requests still apply, but no more progress is expected.
     pub(super) fn main_exited(&mut self, now: Instant, end: AttemptEnd) {
         self.exited = Some((end, now + LEFTOVER_GRACE));
         self.progress_timeout = None;
@@ -122,7 +122,7 @@ impl Termination {
         self.progress_timeout.map(|(timeout, since)| since + timeout)
     }
 
-    /// Extends the deadline until which the process tree may run. If the tree is already being ended, that continues.
+    /// Extends the deadline until which the process tree may run. A termination that has begun continues.
     fn extend(&mut self, fence: Instant) {
         self.fence = self.fence.max(fence);
     }
@@ -132,7 +132,7 @@ impl Termination {
         self.fence
     }
 
-    /// Begins the end of the process tree. The first reason counts; later calls can only bring the end forward.
+    /// Begins the termination of the process tree. The first reason is retained; later calls can only shorten the grace period.
     pub(super) fn end(&mut self, now: Instant, grace: Duration, end: AttemptEnd) {
         let kill_at = now + grace;
         match &mut self.ending {
@@ -177,7 +177,7 @@ impl Termination {
         }
     }
 
-    /// Returns the time at which [`step`](Self::step) must be called next; none if the tree was killed and only its end is
+    /// Returns the time at which [`step`](Self::step) must be called next; none if the tree was killed and only its exit is
     /// awaited.
     pub(super) fn next(&self) -> Option<Instant> {
         let wake_at = self.awake_at.map(|at| at + WAKE_INTERVAL);
@@ -194,7 +194,7 @@ impl Termination {
         }
     }
 
-    /// Returns the reason for the end, if it has begun.
+    /// Returns the reason for the termination, if it has begun.
     pub(super) fn reason(&self) -> Option<&AttemptEnd> {
         self.ending.as_ref().map(|ending| &ending.end)
     }
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn the_grace_for_leftovers_yields_to_the_fence_a_timeout_and_a_request() {
-        // Exit of the main process, run timeout, request to end; times of SIGTERM and SIGKILL.
+        // Exit of the main process, run timeout, termination request; times of SIGTERM and SIGKILL.
         let rows = [
             (1_000, None, None, 3_000, 5_000),
             (27_000, None, None, 27_500, 29_500),
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn suspended_time_is_added_to_the_fence_only_while_the_node_is_alone() {
-        // The flag, the time of the first wake-up, the orders that wait then, and the resulting fence.
+        // The flag, the time of the first wake-up, the commands that are pending then, and the resulting fence.
         let rows = [
             (true, 1_000, vec![], 30_000),
             (true, 60_500, vec![], 90_000),

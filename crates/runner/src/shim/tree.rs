@@ -1,4 +1,4 @@
-//! The process tree of a task: starts it, signals it, and detects its end.
+//! The process tree of a task: starts it, signals it, and detects its exit.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,25 +21,25 @@ use crate::fault::{Fault, Owner};
 use crate::pids::Position;
 use crate::proc;
 
-/// End of an attempt, as its shim sees it.
+/// The result of an attempt, as its shim observes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct End {
     pub(super) end: AttemptEnd,
     /// True if the task's program may have started.
     pub(super) began: bool,
-    /// True if the node is responsible for the end.
+    /// True if the node is responsible for the failure.
     pub(super) node_failed: bool,
 }
 
 impl From<AttemptEnd> for End {
-    /// Creates the end of a program that started, and whose end is not the node's fault.
+    /// Creates the result of a program that started, without a node fault.
     fn from(end: AttemptEnd) -> Self {
         Self { end, began: true, node_failed: false }
     }
 }
 
 impl From<Fault> for End {
-    /// Creates the end of a program that never started.
+    /// Creates the result of a program that never started.
     fn from(fault: Fault) -> Self {
         Self { end: fault.end(), began: false, node_failed: fault.owner == Owner::Node }
     }
@@ -56,7 +56,7 @@ pub(super) struct Tree {
     group: Option<Group>,
     /// The task's own process, if it is the root.
     program: Option<Started>,
-    /// How the task's own process ended; none while it runs.
+    /// The result of the task's main process; none while it runs.
     ended: Option<End>,
     /// True once the root has been reaped, after which another process may get its id.
     root_reaped: bool,
@@ -64,7 +64,7 @@ pub(super) struct Tree {
     is_empty: bool,
     /// The usage of the task's reaped processes. None until an init reports it, which a killed init never does.
     totals: Option<Totals>,
-    /// The resources that the tree has used, once it is gone.
+    /// The resources that the tree has used, once it has exited.
     usage: Option<Usage>,
     gone: bool,
 }
@@ -162,13 +162,13 @@ impl Tree {
         }
     }
 
-    /// Lets the task begin.
+    /// Lets the task start.
     pub(super) fn begin(&self) {
         self.init.iter().for_each(|init| init.tell(stage::BEGIN));
         self.program.iter().for_each(Started::begin);
     }
 
-    /// Ends a tree that has not begun, and so has no other process than its root.
+    /// Kills a tree whose task has not started, and which therefore consists only of its root.
     pub(super) fn abandon(self) -> io::Result<()> {
         kill(self.root, Signal::SIGKILL)?;
         wait::join(self.root)?;
@@ -202,7 +202,7 @@ impl Tree {
                 Vec::new()
             }
             _ => {
-                // Kills the group at once, including processes that are being forked; then those outside of it.
+                // Kill the group atomically, including processes that are being forked; then the processes outside it.
                 let _ = self.group.as_ref().map(Group::kill);
                 self.signal_all(Signal::SIGKILL)
             }
@@ -222,7 +222,7 @@ impl Tree {
 
     /// Describes the processes of the task that still run; none if there are none.
     pub(super) fn leftovers(&self) -> Option<Leftovers> {
-        // The tree is not gone, so at least one process is left.
+        // The tree has not exited, so at least one process is left.
         let Ok(table) = proc::table() else { return Some(proto::task::leftovers(1, [])) };
         let descendants = proc::descendants(&[std::process::id().cast_signed()], &table);
         let mut pids: BTreeSet<i32> = descendants.iter().map(|process| process.pid).collect();
@@ -259,7 +259,7 @@ impl Tree {
         self.init.as_ref().and_then(Init::fd)
     }
 
-    /// Collects the init's reports and the exit statuses of ended processes, so that no zombies are left.
+    /// Collects the init's reports and the statuses of exited processes, so that no zombies are left.
     pub(super) fn reap(&mut self) -> io::Result<()> {
         self.read_reports();
         loop {
@@ -331,7 +331,7 @@ impl Tree {
         self.ended = Some(end);
     }
 
-    /// Returns how the task's own process ended; none while it runs. Other processes of the tree may still run.
+    /// Returns the result of the task's main process; none while it runs. Other processes of the tree may still run.
     pub(super) fn ended(&self) -> Option<&End> {
         self.ended.as_ref()
     }
@@ -349,7 +349,7 @@ impl Tree {
         self.init.is_some()
     }
 
-    /// Returns the init of a tree that is gone, if it still runs.
+    /// Returns the init of a tree that has exited, if the init still runs.
     pub(super) fn into_init(self) -> Option<Init> {
         self.init.filter(|_| !self.root_reaped)
     }

@@ -29,8 +29,8 @@ impl Totals {
     }
 }
 
-/// Returns the usage of a process tree that is gone, before its `group` is removed. `reaped` is none if the kernel has discarded
-/// processes together with their init. Returns `None` if the usage is unknown.
+/// Returns the usage of a process tree that has exited, before its `group` is removed. `reaped` is none if the kernel has
+/// discarded processes together with their init. Returns `None` if the usage is unknown.
 pub(super) fn measure(group: Option<&Group>, reaped: Option<Totals>) -> Option<Usage> {
     // A process can leave its group, and a process whose parent ignores SIGCHLD is counted only there.
     let cpu_us = group.and_then(Group::cpu_us).max(reaped.map(|totals| totals.cpu_us))?;

@@ -15,7 +15,7 @@ use rustix::process::{WaitOptions, waitpid};
 
 use super::usage::Totals;
 
-/// How a process has terminated.
+/// The exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
     Code(i32),
@@ -52,7 +52,7 @@ pub(super) fn reap_into(totals: &mut Totals) -> io::Result<Reaped> {
             Err(error) => return Err(error.into()),
         };
         let status = ExitStatus::from_raw(status);
-        // A child that has asked to be traced also reports its stops.
+        // A child that has called `PTRACE_TRACEME` also reports its stops.
         if let Some(exit) = status.code().map(Exit::Code).or(status.signal().map(Exit::Signal)) {
             totals.add(&usage);
             return Ok(Reaped::Child(pid, exit));

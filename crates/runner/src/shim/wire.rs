@@ -18,7 +18,7 @@ use crate::pids::Position;
 
 /// Exit code of a shim that has recorded the outcome, but could not store all of the task's output.
 pub(crate) const OUTPUT_LOST: u8 = 74;
-/// Argument with which this program runs as the server that forks shims. The runner's directory follows.
+/// Argument with which this binary runs as the fork server. The runner's directory follows.
 pub(crate) const SERVER: &str = "--serve";
 /// Upper bound on the length of a line on a socket, in bytes: a payload with room for its encoding.
 pub(crate) const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -35,7 +35,8 @@ pub(crate) struct Task {
     pub(crate) argv: Vec<String>,
     pub(crate) env: Vec<(String, String)>,
     pub(crate) cwd: PathBuf,
-    /// True if the task names no working directory, and so gets one of the attempt's own. Daemons of the first release do not say.
+    /// True if the task specifies no working directory, and so gets one in the attempt's directory. Daemons of the first release
+    /// do not set it.
     #[serde(default)]
     pub(crate) uses_attempt_dir: Option<bool>,
     /// File for the command's standard input; none = empty.
@@ -47,16 +48,16 @@ pub(crate) struct Task {
     /// Settings to apply before the program starts.
     #[serde(default)]
     pub(crate) stage: Stage,
-    /// Arguments with which this program runs as a shim, for shims of older releases.
+    /// Arguments with which this binary runs as a shim, for shims of older releases.
     #[serde(default)]
     pub(crate) reexec: Vec<String>,
-    /// Environment variables that tell the program about its attempt, if this process does not have them itself.
+    /// Environment variables that describe the attempt to the program, unless this process already has them.
     #[serde(skip)]
     pub(crate) about: Vec<(OsString, OsString)>,
 }
 
 impl Task {
-    /// Returns true if the task names no working directory, and so gets one of the attempt's own.
+    /// Returns true if the task specifies no working directory, and so gets one in the attempt's directory.
     pub(crate) fn uses_attempt_dir(&self) -> bool {
         self.uses_attempt_dir.unwrap_or_else(|| self.cwd.parent() == self.stage.unfit.parent())
     }
@@ -88,7 +89,7 @@ impl Task {
     }
 }
 
-/// Contents of `start.json`, the daemon's order to the shim. Renaming the file before the task begins cancels the start.
+/// Contents of `start.json`, the daemon's instructions to the shim. Renaming the file before the task starts cancels the start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StartFile {
     pub(crate) attempt: AttemptId,
@@ -126,11 +127,11 @@ pub(crate) struct StartFile {
     /// Limits for all processes of the task together, set on the control group.
     #[serde(default)]
     pub(crate) limits: TaskLimits,
-    /// Arguments with which this program runs as a shim, for shims of older releases.
+    /// Arguments with which this binary runs as a shim, for shims of older releases.
     pub(crate) reexec: Vec<String>,
 }
 
-/// Identity of a process. The start time tells it from a later process with the same id.
+/// Identity of a process. The start time distinguishes it from a later process with the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ProcessId {
     pub(crate) pid: i32,
@@ -151,7 +152,7 @@ pub(crate) struct ShimState {
     pub(crate) started_ms: Option<u64>,
 }
 
-/// An order to a shim over its socket.
+/// A command to a shim over its socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Order {
@@ -168,13 +169,13 @@ pub(crate) enum Order {
     Kill {
         end: AttemptEnd,
     },
-    /// Asks for a [`ShimStatus`] over the same connection. Shims of older releases do not answer.
+    /// Requests a [`ShimStatus`] over the same connection. Shims of older releases do not respond.
     Describe,
-    /// Forbids starting the task. Has no effect once the task has begun.
+    /// Prevents the task from starting. Has no effect once the task has started.
     CancelStart,
 }
 
-/// Answer of a shim to [`Order::Describe`].
+/// A shim's response to [`Order::Describe`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShimStatus {
     /// Deadline of the shim's process tree, as an absolute CLOCK_BOOTTIME value in nanoseconds.

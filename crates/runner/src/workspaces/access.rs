@@ -1,4 +1,4 @@
-//! The permissions of a workspace, which admit the users of its run's steps and no others.
+//! The permissions of a workspace, which give access only to the users of its run's steps.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 use crate::store;
 
-/// The end of a record's name, after the name of its workspace.
+/// The suffix that is appended to a workspace's name to form the name of its record.
 pub(super) const SUFFIX: &str = ".exits";
 /// Space that each start reserves past the end of the record, in bytes. It suffices for more than 1,000 concurrent attempts.
 const RESERVED_BYTES: u64 = 64 << 10;

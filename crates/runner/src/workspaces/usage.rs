@@ -57,7 +57,7 @@ impl WorkspaceDir {
         if self.bytes_max.is_some() { super::exits::append(&self.path, attempt) } else { Ok(()) }
     }
 
-    /// Forces the changes since `started_ms` to disk, so that a power failure cannot take the files of a finished step. Returns the
+    /// Syncs the changes since `started_ms` to disk, so that the files of a finished step survive a power failure. Returns the
     /// size of the workspace, or a lower bound if that exceeds the limit or the attempt `is_item` of a fan-out. Blocking.
     pub(crate) fn sync(&self, started_ms: u64, is_item: bool) -> io::Result<u64> {
         let since_s = (started_ms / 1_000).cast_signed() - TIMESTAMP_SLACK_S;
@@ -89,8 +89,8 @@ fn sync_entry(dir: &Directory, name: &OsStr, stat: &Stat) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the disk space that the tree at `path` occupies, in bytes. `visit` receives each entry and the size so far, and ends the
-/// measurement by returning false. Entries that vanish or cannot be read do not count. Blocking.
+/// Returns the disk space that the tree at `path` occupies, in bytes. `visit` receives each entry and the size so far, and stops
+/// the measurement by returning false. Entries that vanish or cannot be read do not count. Blocking.
 pub(super) fn measure(path: &Path, mut visit: impl FnMut(&Directory, &OsStr, &Stat, u64) -> bool) -> u64 {
     let Some((Ok(parent), name)) = path.parent().map(Directory::open).zip(path.file_name()) else { return 0 };
     let first: Box<dyn Iterator<Item = _>> = Box::new(std::iter::once(name.to_owned()));

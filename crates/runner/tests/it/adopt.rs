@@ -1,4 +1,4 @@
-//! What a daemon leaves running, and its successor goes on with.
+//! Adoption of the attempts that a previous daemon left running.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ async fn a_successor_goes_on_with_what_a_killed_daemon_ran() {
         );
         assert_eq!(first.capacity.free, 7);
         assert_eq!(node.confirm(attempt(1)).await, Presence::Running);
-        // A start that comes twice is one that is known.
+        // A duplicate start is recognized.
         node.start(attempt(1), sh("exit 1")).await;
         let stale = Grant::new(proto::Epoch(1), 1);
         let mut batch = node.batch(vec![Start {
@@ -49,7 +49,7 @@ async fn a_successor_goes_on_with_what_a_killed_daemon_ran() {
         }]);
         batch.grant = stale;
         assert!(matches!(node.try_start(batch).await, Err(Refusal::WrongGrant { .. })));
-        // Beyond what its predecessor was granted: the answers to this life extend it.
+        // Wait past the previous daemon's deadline: responses to this incarnation extend it.
         let beyond = Instant::now() + FENCE_AFTER + Duration::from_millis(500);
         tokio::time::sleep_until(beyond).await;
         assert_eq!(sleeper.pids(), pids, "{mode:?}");
@@ -95,7 +95,7 @@ async fn output_and_exit_code_of_an_adopted_task_are_whole() {
             "what runs inside the daemon ends with it"
         );
         assert_eq!(link.outcome(attempt(1)), None);
-        // One ends while nobody is there.
+        // One attempt finishes while no daemon is running.
         std::fs::write(&detached, "").unwrap();
         let exit = dir.path().join(format!("runner/attempts/{}/exit.json", attempt(2)));
         eventually("the end of the second", || exit.exists().then_some(())).await;
@@ -111,7 +111,7 @@ async fn output_and_exit_code_of_an_adopted_task_are_whole() {
     }
 }
 
-/// Only answers to the successor extend the right to run. Without any, the shim and the daemon both end it in time.
+/// Only responses to the new daemon extend the deadline. Without any, the shim and the daemon each terminate the attempt in time.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn what_no_leader_has_answered_ends_by_the_deadline_it_was_adopted_with() {
@@ -129,14 +129,14 @@ async fn what_no_leader_has_answered_ends_by_the_deadline_it_was_adopted_with() 
         })
         .await;
         if shim_stops {
-            // After it has answered: now the daemon is the only one left.
+            // Stop the shim after its adoption, so that only the daemon can enforce the deadline.
             signal(shim_pid(dir.path(), attempt(1)), Signal::SIGSTOP);
         }
         eventually("the end", || sleeper.is_gone().then_some(())).await;
         let took = killed.elapsed();
         assert!(took < FENCE_AFTER, "{mode:?}, shim stopped: {shim_stops}: gone only after {took:?}");
         assert!(matches!(link.end_of(attempt(1)).await, AttemptEnd::Lost { .. }));
-        // A late answer revives nothing.
+        // A late response does not revive the attempt.
         link.with(|leader| leader.answers = true);
         node.has_grant().await;
         assert!(matches!(node.confirm(attempt(1)).await, Presence::Ended(_)));
@@ -159,7 +159,7 @@ async fn what_cannot_be_adopted_is_ended() {
     }
 }
 
-/// Every moment of a start: what is not under its shim yet is called off, what is goes on, and nothing is in between.
+/// At every point of a start, the attempt is either canceled or, once its shim supervises it, adopted.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_daemon_killed_at_any_moment_of_a_start_leaves_something_whole_or_nothing() {
@@ -200,7 +200,7 @@ async fn a_planned_restart_has_the_time_that_it_asked_for() {
     let node = Node::boot(options, &link).await;
     node.start(attempt(1), sh(&sleeper.command())).await;
     sleeper.runs(1).await;
-    // Nobody answers at first; then a leader grants what is asked for.
+    // No leader responds at first; then one grants the requested extension.
     link.with(|leader| leader.answers = false);
     node.handle.prepare_to_leave(Duration::from_secs(8));
     eventually("the question", || {

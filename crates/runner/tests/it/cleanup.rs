@@ -1,4 +1,4 @@
-//! Whatever a task leaves on the disk, the runner removes only its own files, reports the rest, and starts again.
+//! Cleanup of the files that tasks leave: the runner removes only its own files, reports the rest, and can always restart.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -16,7 +16,7 @@ use crate::common::{Link, Node, attempt, eventually, options, sh};
 const NONE: Option<&str> = None;
 const SUCCESS: AttemptEnd = AttemptEnd::Exited { code: 0 };
 
-/// A file system in memory, in a mount namespace that only this thread and what it starts can see.
+/// An in-memory file system, in a mount namespace that only this thread and its children can see.
 struct Disk(TempDir);
 
 impl Disk {

@@ -1,4 +1,4 @@
-//! A leader in a box, and a runner with real shims.
+//! Test fixtures: a mock leader, and a runner with real shims.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,14 +32,14 @@ pub(crate) fn attempt(n: u128) -> AttemptId {
     AttemptId { task: TaskId::from_u128(n), number: 1 }
 }
 
-/// What the leader does, and has been told.
+/// The mock leader's behavior, and the messages that it has received.
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(crate) answers: bool,
     pub(crate) acknowledges: bool,
     pub(crate) grant: Grant,
     pub(crate) fence_after: Duration,
-    /// The attempts that each heartbeat response tells the runner to end.
+    /// The attempts that each heartbeat response lists for termination.
     pub(crate) end: Vec<AttemptId>,
     /// The purged attempts that the next heartbeat response lists.
     pub(crate) forgotten: Vec<AttemptId>,
@@ -121,7 +121,7 @@ pub(crate) fn shim() -> ShimProgram {
     ShimProgram { program: PathBuf::from(env!("CARGO_BIN_EXE_taskd-shim")), args: vec![] }
 }
 
-/// A shim that is started by a shell script, which has its file as `$SHIM`.
+/// Returns a shim that is started by a shell script, in which `$SHIM` is the path of the binary.
 pub(crate) fn shim_by(dir: &Path, script: &str) -> ShimProgram {
     use std::os::unix::fs::OpenOptionsExt;
     let program = dir.join("shim.sh");
@@ -144,7 +144,7 @@ pub(crate) fn options(data_dir: &Path, link: &Link, incarnation: u128) -> Option
         Arc::new(link.clone()),
     );
     options.kill_grace = Duration::from_millis(300);
-    // Most tests are about what a boot ends.
+    // Most tests check that a boot terminates leftover attempts.
     options.adopt = false;
     options.heartbeat = Duration::from_millis(100);
     options
@@ -203,7 +203,7 @@ impl Node {
         self.handle.server().output(context::current(), attempt, offset, 1 << 20).await
     }
 
-    /// The whole output, once it is complete.
+    /// Waits until the output is complete, and returns it.
     pub(crate) async fn text(&self, attempt: AttemptId) -> String {
         let deadline = Instant::now() + PATIENCE;
         let mut text = Vec::new();
@@ -233,7 +233,7 @@ pub(crate) fn sh(script: &str) -> TaskSpec {
     exec(&["sh", "-c", script])
 }
 
-/// A task whose processes can be told from every other on the machine: `sleep` for a unique time.
+/// A task whose processes are identifiable on the machine, because they `sleep` for a unique duration.
 pub(crate) struct Sleeper(String);
 
 impl Sleeper {
@@ -245,7 +245,7 @@ impl Sleeper {
         format!("sleep {}", self.0)
     }
 
-    /// Its processes, however they are related by now.
+    /// Returns the task's processes, regardless of their current parents.
     pub(crate) fn pids(&self) -> Vec<i32> {
         let mut pids = Vec::new();
         for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -268,14 +268,14 @@ impl Sleeper {
     }
 }
 
-/// A service that blocks the thread which polls it, so that nobody can end it but the test.
+/// A service that blocks the thread that polls it, so that only the test can terminate it.
 #[derive(Debug)]
 pub(crate) struct Stubborn {
     begun: Arc<AtomicBool>,
     until: Arc<Mutex<mpsc::Receiver<()>>>,
 }
 
-/// Ends what is [`Stubborn`] when it is dropped.
+/// A guard that unblocks the [`Stubborn`] service when it is dropped.
 pub(crate) struct Hold {
     begun: Arc<AtomicBool>,
     _release: mpsc::Sender<()>,
@@ -309,7 +309,7 @@ impl TaskService for Stubborn {
     }
 }
 
-/// The shim of an attempt.
+/// Returns the process ID of an attempt's shim.
 pub(crate) fn shim_pid(data_dir: &Path, attempt: AttemptId) -> i32 {
     let state = std::fs::read(data_dir.join(format!("runner/attempts/{attempt}/shim.json"))).unwrap();
     let state: serde_json::Value = serde_json::from_slice(&state).unwrap();
@@ -340,7 +340,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T
     }
 }
 
-/// What holds the processes of a task together, if this machine offers it.
+/// The mechanism that contains the processes of a task, if this machine supports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
     Namespace,

@@ -44,7 +44,7 @@ impl Promisers for Peers {
     }
 }
 
-/// A service that exposes the right of each attempt, and ignores its cancellation.
+/// A service that exposes the `Right` of each attempt, and ignores its cancellation.
 #[derive(Clone, Debug, Default)]
 struct Rights(Arc<Mutex<HashMap<AttemptId, Right>>>);
 

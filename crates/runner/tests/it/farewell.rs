@@ -1,4 +1,4 @@
-//! The farewell of a runner that stops: what it lists, and whose answer it waits for.
+//! The shutdown report of a stopping runner: its contents, and the wait for a leader's response.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn a_runner_ends_once_a_leader_has_recorded_its_farewell() {
     link.end_of(attempt(1)).await;
     assert!(link.with(|leader| leader.beats.iter().all(|beat| beat.farewell.is_none())));
 
-    // No start is accepted any more, and each heartbeat lists everything that the runner has.
+    // No more starts are accepted, and each heartbeat lists all running and unacknowledged attempts.
     link.with(|leader| leader.answers = false);
     node.handle.prepare_to_stop();
     let farewell = eventually("a farewell", || {
@@ -30,7 +30,7 @@ async fn a_runner_ends_once_a_leader_has_recorded_its_farewell() {
     assert_eq!(node.try_start(node.batch(vec![start])).await, Err(Refusal::Draining));
     assert!(!node.handle.status().borrow().parted);
 
-    // It repeats that until a leader answers, and ends then.
+    // The runner repeats the report until a leader responds, and then stops.
     link.with(|leader| leader.acknowledges = true);
     let said = link.with(|leader| leader.beats.len());
     let stopping = node.runner.drain().stop(Duration::from_secs(20));

@@ -1,4 +1,4 @@
-//! The right to run: what has lost it is gone by its deadline, whoever is left to see to that.
+//! An attempt whose permission to run has lapsed stops by its deadline, even if the daemon or the shim has failed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -46,7 +46,7 @@ async fn a_lapse_ends_what_runs_by_the_deadline_and_nothing_starts_after_it() {
             );
         }
 
-        // The leader is back, and its answer to a beat without a grant is a new one.
+        // The leader responds again: first with the lapsed grant, and then with a new one.
         let beats = link.with(|leader| {
             leader.answers = true;
             leader.beats.len()
@@ -122,7 +122,7 @@ async fn a_stopped_shim_is_bypassed() {
     }
 }
 
-/// Time passes all at once, as for a daemon that was paused.
+/// The clock jumps, as it does for a daemon that was paused.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_work_inside_the_daemon_that_overruns_its_fence_asks_for_the_daemons_end() {
     let (dir, link, sleeper) = (tempfile::tempdir().unwrap(), Link::new(), Sleeper::new(141));

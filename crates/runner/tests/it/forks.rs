@@ -1,4 +1,4 @@
-//! The process from which shims are forked can end at any time: no task notices.
+//! The fork server can exit at any time without affecting running tasks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use proto::task::AttemptEnd;
 
 use crate::common::{Link, Node, attempt, eventually, options, sh, shim, shim_by, signal};
 
-/// The fork server of the runner in `dir`.
+/// Returns the process ID of the fork server of the runner in `dir`.
 fn server(dir: &std::path::Path) -> Option<i32> {
     let dir = dir.canonicalize().unwrap().display().to_string();
     let found = harness::process::processes_with(&dir).into_iter().find(|process| {
@@ -30,7 +30,7 @@ async fn shims_outlive_the_process_that_forked_them_and_it_is_replaced() {
     // The shim writes its state earlier, while the start can still be canceled.
     eventually("the command's start", || started.exists().then_some(())).await;
     signal(first, Signal::SIGKILL);
-    // It would take the next order with it.
+    // Wait for the server's exit, because the next request would be lost with it.
     eventually("its end", || server(dir.path()).is_none().then_some(())).await;
     node.start(attempt(2), sh("exit 4")).await;
     assert_eq!(link.end_of(attempt(2)).await, AttemptEnd::Exited { code: 4 });
@@ -43,7 +43,7 @@ async fn shims_outlive_the_process_that_forked_them_and_it_is_replaced() {
     eventually("the server's end", || server(dir.path()).is_none().then_some(())).await;
 }
 
-/// Killed at any moment of a start: the attempt runs once, or never and is the node's to answer for.
+/// If the server is killed at any point of a start, the attempt either runs once, or never runs and counts as a node fault.
 #[tokio::test]
 async fn a_server_that_dies_with_orders_in_hand_loses_no_attempt_and_doubles_none() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
@@ -74,7 +74,7 @@ async fn a_server_that_dies_with_orders_in_hand_loses_no_attempt_and_doubles_non
     node.stop().await;
 }
 
-/// A program of the first release cannot fork shims, and is started for each.
+/// A binary of the first release cannot fork shims, and is executed for each one.
 #[tokio::test]
 async fn a_program_that_cannot_fork_shims_is_started_for_each() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());

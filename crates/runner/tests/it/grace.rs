@@ -53,7 +53,7 @@ async fn heartbeats_extend_a_stop_grace_and_the_fence_ends_it() {
     for attempt in cancelled {
         node.cancel(attempt).await;
     }
-    // A leader also lists cancelled attempts in every heartbeat response.
+    // A leader also lists canceled attempts in every heartbeat response.
     link.with(|leader| leader.end = cancelled.to_vec());
     for (n, end) in [(1, AttemptEnd::Cancelled), (2, AttemptEnd::TimedOut)] {
         assert_eq!(link.end_of(attempt(n)).await, end);

@@ -1,4 +1,4 @@
-//! A daemon in a process of its own, to be killed or stopped.
+//! A daemon in a separate process, which tests can kill or stop.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use crate::common::{Link, MODES, Mode, Node, Sleeper, attempt, options, sh};
 
-/// The right to run in every hosted daemon.
+/// The duration of a grant in every hosted daemon.
 pub(crate) const FENCE_AFTER: Duration = Duration::from_millis(2_500);
 
 const DIR: &str = "RUNNER_TEST_DIR";
 const SCRIPT: &str = "RUNNER_TEST_SCRIPT";
 const ISOLATION: &str = "RUNNER_TEST_ISOLATION";
 
-/// The process; killed when dropped.
+/// The daemon's process, which is killed on drop.
 pub(crate) struct Host(Child);
 
 impl Host {
-    /// A daemon that runs a task which ignores SIGTERM, as attempt 1.
+    /// Starts a daemon, and waits until it runs attempt 1, which ignores SIGTERM.
     pub(crate) async fn start(dir: &Path, sleeper: &Sleeper, mode: Mode) -> Self {
         let host = Self::spawn(dir, sleeper, mode);
         sleeper.runs(2).await;
         host
     }
 
-    /// One that is about to.
+    /// Starts the daemon without waiting for its attempt.
     pub(crate) fn spawn(dir: &Path, sleeper: &Sleeper, mode: Mode) -> Self {
         let host = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "host::hosted", "--ignored"])

@@ -1,4 +1,4 @@
-//! A disk that stops responding: starts are withdrawn, and the node is unfit until the disk works again.
+//! A disk that stops responding: starts are withdrawn, and the node is unhealthy until the disk works again.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Boot and stop: over the leftovers of a crash, in the middle of things, and in bounded time.
+//! Boot and stop: after a crash, with work in progress, and in bounded time.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn attempts_that_end_at_once_take_one_report() {
     let mut options = options(dir.path(), &link, 1);
     options.slots = 50;
     let node = Node::boot(options, &link).await;
-    // However slow the machine is, no attempt takes long.
+    // With a paused clock, no attempt appears slow, even on a slow machine.
     tokio::time::pause();
     let noop = |n| Start {
         attempt: attempt(n),
@@ -139,7 +139,7 @@ async fn a_stop_ends_the_stubborn_in_bounded_time_and_says_so() {
         .await;
         node.start(attempt(2), TaskSpec::new("sleep", br#"{"ms": 100000}"#.to_vec())).await;
         sleeper.runs(2).await;
-        // Of two, one cannot even be asked.
+        // The shim of one of the two attempts cannot process commands.
         signal(shim_pid(dir.path(), attempt(1)), Signal::SIGSTOP);
         let begun = Instant::now();
         let stopped = node.runner.drain().stop(Duration::from_secs(3)).await;
@@ -179,7 +179,7 @@ async fn a_stop_hastens_what_was_being_ended_already() {
     assert_eq!(link.end_of(attempt(1)).await, AttemptEnd::Cancelled);
 }
 
-/// Does not listen, but lets itself be dropped.
+/// A service that ignores its cancellation, but whose future can be dropped.
 #[derive(Debug)]
 struct Deaf;
 
@@ -215,12 +215,12 @@ async fn ends_are_reported_by_every_life_until_one_is_acknowledged() {
     node.stop().await;
 }
 
-/// Whoever answers heartbeats takes ends as well: a new leader counts their slots as taken until it has heard of them.
+/// Each heartbeat response triggers a retry, because a new leader counts slots as taken until it receives their outcomes.
 #[tokio::test]
 async fn ends_are_offered_with_every_answered_heartbeat() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);
-    // Far more often than a report is tried again by itself.
+    // Far shorter than the interval at which a report is retried automatically.
     options.heartbeat = Duration::from_millis(20);
     let node = Node::boot(options, &link).await;
     link.with(|leader| leader.acknowledges = false);

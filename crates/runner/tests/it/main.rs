@@ -1,4 +1,4 @@
-//! The runner with real shims, real processes and a leader in a box. One module per behaviour.
+//! Tests of the runner with real shims, real processes and a mock leader. Each module covers one behavior.
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod adopt;

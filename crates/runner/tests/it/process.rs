@@ -1,4 +1,4 @@
-//! Process tasks from start to end: exit, signals, trees, timeouts, output.
+//! The lifecycle of process tasks: exit, signals, trees, timeouts, output.
 
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ async fn a_node_that_cannot_start_shims_loses_attempts_and_fails_none() {
     assert!(reason.contains("no-shim") && reason.contains("No such file"), "{reason}");
     assert!(link.outcome(attempt(1)).unwrap().node_failed);
     assert_eq!(std::fs::read_dir(dir.path().join("runner/attempts")).unwrap().count(), 0);
-    // It says so, refuses work meanwhile, and takes it again once there is something to start.
+    // The node reports the fault, and rejects work until the shim binary exists.
     let capacity = || link.with(|leader| leader.beats.last().unwrap().capacity.clone());
     let fault = eventually("a heartbeat that says so", || capacity().fault).await;
     assert!(fault.words.contains("no-shim") && fault.remedy.contains("install"), "{fault:?}");
@@ -125,7 +125,7 @@ async fn an_end_that_cannot_be_read_at_once_is_not_replaced() {
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);
     Mode::Ancestry.set(&mut options);
-    // For half a second it is a directory, which cannot be read.
+    // For half a second the record is a symbolic link, which cannot be read.
     let script =
         "$SHIM \"$@\"; cd \"$1\"; mv exit.json kept; ln -s / exit.json; (sleep 0.5; mv -fT kept exit.json) &";
     options.shim = shim_by(dir.path(), script);
@@ -143,7 +143,7 @@ async fn a_cancelled_task_is_gone_with_everything_it_forked() {
         let mut options = options(dir.path(), &link, 1);
         mode.set(&mut options);
         let node = Node::boot(options, &link).await;
-        // Three generations, each out of the sight of the one before: other sessions, no environment, orphans.
+        // Three generations of processes that evade tracking with new sessions, an empty environment and orphaning.
         let sleep = sleeper.command();
         let script =
             format!("trap '' TERM; env -i setsid sh -c 'trap \"\" TERM; {sleep} & {sleep}' & {sleep}");
@@ -157,7 +157,7 @@ async fn a_cancelled_task_is_gone_with_everything_it_forked() {
     }
 }
 
-/// Whom neither ancestor nor environment gives away is found by what holds the tree together.
+/// A namespace or cgroup also covers processes that cannot be found by ancestry or environment.
 #[tokio::test]
 async fn a_task_whose_supervisor_is_killed_ends_however_it_hides() {
     for (salt, mode) in (41..).zip([Mode::Namespace, Mode::ControlGroup]) {
@@ -320,7 +320,7 @@ async fn many_small_tasks_of_both_sorts() {
     node.stop().await;
 }
 
-/// A daemon that holds virtual IPs may change addresses. What it runs may not.
+/// A daemon that holds virtual IPs may change addresses, but its tasks may not.
 #[tokio::test]
 async fn a_task_inherits_no_capability() {
     if !nix::unistd::geteuid().is_root() {
@@ -329,7 +329,7 @@ async fn a_task_inherits_no_capability() {
     }
     let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
     let mut options = options(dir.path(), &link, 1);
-    // As the shim of a daemon that an ordinary user runs, with AmbientCapabilities= in its unit.
+    // Simulate the shim of an unprivileged daemon with `AmbientCapabilities=` in its unit.
     let two = "-all,+net_admin,+net_raw";
     let script = format!(
         "cp \"$SHIM\" {0}/shim && chown -R 65534:65534 {0}\n\

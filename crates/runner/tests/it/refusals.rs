@@ -1,4 +1,4 @@
-//! Whose orders are taken, and which are taken twice.
+//! Admission of leaders' requests, and handling of duplicates.
 
 use proto::runner::{Presence, Refusal, RunnerRpc, Start, StartBatch, StartReply};
 use proto::task::{AttemptEnd, TaskSpec};
@@ -51,7 +51,7 @@ async fn nothing_is_taken_before_the_epoch_was_observed() {
     let refused = runner.handle().server().inventory(context::current(), token(99)).await;
     assert!(matches!(refused, Err(Refusal::Failed(_))), "{refused:?}");
     assert!(link.with(|leader| leader.beats.is_empty()), "and nobody is told anything");
-    // All at once: the loop sees only what is left.
+    // Without an await in between, the loop sees only the last stored value.
     for epoch in [EPOCH + 1, EPOCH] {
         runner.handle().observe(token(epoch));
     }
@@ -139,7 +139,7 @@ async fn what_was_declared_unknown_is_refused_for_ever() {
     node.stop().await;
 }
 
-/// An embedder's mistake.
+/// A service that panics, as a faulty embedder's would.
 #[derive(Debug)]
 struct Crashing;
 
@@ -213,7 +213,7 @@ async fn hooks_have_slots_of_their_own() {
     options.slots = 2;
     let node = Node::boot(options, &link).await;
     let key = |is_hook: bool| is_hook.then(|| "on-failure/1/1".to_owned());
-    // No attempt of a batch ends before the batch is answered.
+    // No attempt of a batch finishes before the response to the batch is sent.
     let starts = (1..).zip([true, false, false, false, true, true, true, true]).map(|(n, is_hook)| Start {
         attempt: attempt(n),
         spec: TaskSpec { idempotency_key: key(is_hook), ..noop() },

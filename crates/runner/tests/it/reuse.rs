@@ -182,7 +182,7 @@ async fn an_outcome_that_no_leader_acknowledges_is_synced() {
     if !nix::unistd::geteuid().is_root() || !harness::process::succeeds(Command::new("strace").arg("-V")) {
         return harness::skip("tracing this process needs root and strace: apt-get install strace");
     }
-    // Attempt 2 has the record that a daemon leaves if it crashes right after the attempt's end.
+    // Attempt 2 has the record that a daemon leaves if it crashes right after the attempt has finished.
     let node = boot(dir.path(), Mode::Namespace).await;
     run(&node, 2, "true").await;
     let records = dir.path().join(format!("runner/attempts/{}", attempt(2)));

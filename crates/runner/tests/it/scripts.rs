@@ -1,4 +1,4 @@
-//! What ordinary scripts rely on: unique process ids, all signals, and time for background processes to finish.
+//! Behavior that ordinary scripts rely on: unique process IDs, all signals, and time for background processes to finish.
 
 use std::path::Path;
 

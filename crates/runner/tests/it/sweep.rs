@@ -1,5 +1,5 @@
-//! A boot cancelled or dropped at every await point, over whatever its predecessor left, and a stop dropped at every one
-//! of its own: nothing is left behind that the next boot would not end, and it does end it.
+//! Cancels or drops a boot at every await point, with each kind of leftover state, and drops a stop at every await point. The
+//! next boot must terminate everything that remains.
 
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
@@ -15,32 +15,32 @@ use tokio_util::sync::CancellationToken;
 
 use crate::common::{Link, Node, Sleeper, attempt, eventually, options, sh};
 
-/// More than enough.
+/// A generous deadline for a stop.
 const STOP: Duration = Duration::from_secs(4);
 
-/// What the predecessor left.
+/// The state that the previous daemon left.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Left {
     Nothing,
     /// An attempt that had not been started yet.
     Record,
-    /// An attempt with a process that does not end by itself.
+    /// An attempt with a process that never exits.
     Process,
 }
 
-/// Whether there is time for all of it.
+/// Returns true if the test must cover every await point instead of a sample.
 fn full() -> bool {
     std::env::var("TASKD_SWEEP_FULL").as_deref() == Ok("1")
 }
 
-/// How the boot is given up.
+/// The way in which the boot is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Way {
     Cancel,
     Drop,
 }
 
-/// A process that is killed and waited for whatever happens.
+/// A process that is killed and reaped on drop.
 struct Leftover(Child);
 
 impl Leftover {
@@ -69,7 +69,7 @@ fn leave(dir: &Path, left: Left) -> Option<Leftover> {
     })
 }
 
-/// Everything in the directory, as paths in it.
+/// Returns the relative paths of all entries below the directory.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_owned()];
@@ -92,7 +92,7 @@ fn no_temporary_file(dir: &Path, when: &str) {
     );
 }
 
-/// Whether nobody holds the directory. What nobody has created yet, nobody holds.
+/// Returns true if the directory is unlocked or has no lock file yet.
 fn is_free(dir: &Path) -> bool {
     File::open(dir.join("runner/lock")).is_ok_and(|lock| lock.try_lock().is_ok())
         || !dir.join("runner/lock").exists()
@@ -128,7 +128,7 @@ async fn a_boot_dropped_while_it_ends_a_predecessor_leaves_that_to_the_next() {
 }
 
 async fn give_up_boots(left: Left, way: Way) {
-    // While something is being ended it is the same few await points again and again.
+    // While a process is being terminated, the same few await points repeat.
     let step = if left == Left::Process && !full() { 29 } else { 1 };
     let (mut combinations, mut cancelled) = (0, 0);
     for moment in Moment::ALL {
@@ -160,7 +160,7 @@ async fn give_up_boots(left: Left, way: Way) {
                 }
                 Some(Err(BootFailure::Cancelled)) => cancelled += 1,
                 Some(Err(failure)) => panic!("{when}: {failure}"),
-                // Its last access to the disk goes on, but holds the directory until it is over.
+                // The boot's last disk access continues, and holds the directory's lock until it completes.
                 None => {
                     // That access may still be queued, and the blocking pool starts its work in order.
                     tokio::task::spawn_blocking(|| ()).await.unwrap();

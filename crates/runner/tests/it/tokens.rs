@@ -1,4 +1,4 @@
-//! A deposed leader's late calls: refused, and without effect.
+//! A deposed leader's late calls are rejected and have no effect.
 
 use failpoints::{Bug, Failpoints};
 use proto::Epoch;
@@ -7,14 +7,14 @@ use tarpc::context;
 
 use crate::common::{EPOCH, Link, Node, Sleeper, attempt, options, sh, token};
 
-/// The epochs whose leaders' calls were taken, in order.
+/// Returns the epochs of the accepted calls, in order.
 fn accepted(failpoints: &Failpoints) -> Vec<u64> {
     let epoch = |fact: &String| fact.split_once(" accept epoch=")?.1.parse().ok();
     failpoints.history().iter().filter_map(epoch).collect()
 }
 
-/// A leader starts something, another one is elected and heard of, and then come the calls that the first had sent
-/// before it knew. How many calls were accepted.
+/// A leader starts an attempt, the runner sees a new leader, and then the first leader's delayed calls arrive. Returns the number
+/// of accepted calls.
 async fn scenario(failpoints: Failpoints, salt: u32) -> Result<usize, String> {
     let (dir, link, sleeper) = (tempfile::tempdir().unwrap(), Link::new(), Sleeper::new(salt));
     let mut options = options(dir.path(), &link, 1);

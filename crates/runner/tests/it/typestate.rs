@@ -1,4 +1,4 @@
-//! The runner's phases, as its documents have them. `tests/refusals` has what the compiler refuses.
+//! Checks the runner's phases against the documentation. `tests/refusals` has the compile-fail tests.
 
 #[test]
 fn the_machine_is_the_documented_one() {
