@@ -66,8 +66,8 @@ impl Directory {
         Ok(names.filter(|name| is_entry(name)))
     }
 
-    /// Removes an entry with everything below it, as far as possible. Before each step, `interrupt` receives the number of entries
-    /// removed so far, and ends the removal by returning true. A later call continues it.
+    /// Removes an entry recursively, as far as possible. Before each step, `interrupt` receives the number of entries removed so
+    /// far, and stops the removal by returning true. A later call continues it.
     pub fn remove(&self, name: impl AsRef<OsStr>, interrupt: impl FnMut(u64) -> bool) -> Report {
         let name = name.as_ref();
         match checked(name) {

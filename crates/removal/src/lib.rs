@@ -7,8 +7,8 @@
 //! - No symbolic link is followed. Every operation names one entry of an open directory, so a process that swaps entries
 //!   concurrently cannot redirect it.
 //! - Permissions change only on directories of the tree, and only by adding the owner's. Immutable files stay immutable.
-//! - Time is linear in the number of entries. Memory, stack and descriptors are bounded, whatever the depth and width.
-//! - An entry that cannot be removed does not end the removal. The [`Report`] lists it.
+//! - Time is linear in the number of entries. Memory, stack and descriptors are bounded, regardless of depth and width.
+//! - An entry that cannot be removed does not stop the removal. The [`Report`] lists it.
 //!
 //! Modules in reading order: `directory`, `walk`, `boundary` (the detection of mounts), `report`.
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// Upper bound on the entries that a report names. Keeps it short enough for one line of a log.
 pub(crate) const NAMED_MAX: usize = 5;
 
-/// The entries that a removal had to leave. Displayed as a list of the first ones, each with its reason.
+/// The entries that could not be removed. Displayed as a list of the first few, each with its reason.
 #[derive(Debug, Default)]
 #[must_use = "entries may remain"]
 pub struct Report {
@@ -27,7 +27,7 @@ impl Report {
         self.remaining
     }
 
-    /// Returns true if the caller ended the removal before it had visited every entry.
+    /// Returns true if the caller interrupted the removal before it had visited every entry.
     pub fn was_interrupted(&self) -> bool {
         self.interrupted
     }

@@ -31,7 +31,7 @@ impl Scene {
         Self::in_dir(tempfile::tempdir().unwrap())
     }
 
-    /// Moves this thread into a mount namespace of its own, and creates the scene on a file system in memory.
+    /// Moves this thread into a new mount namespace, and creates the fixture on an in-memory file system.
     fn with_mounts() -> Option<Self> {
         if unshare(CloneFlags::CLONE_NEWNS).is_err() {
             harness::skip("only root can mount");
@@ -147,7 +147,7 @@ fn a_directory_that_is_swapped_with_a_link_is_not_followed() {
         remove(&scene.tree).unwrap();
         scene.assert_volume_is_intact();
     }
-    // The race is narrow, so the step that it aims at is also tested alone.
+    // The race window is narrow, so the vulnerable step is also tested directly.
     symlink(&scene.volume, &scene.tree).unwrap();
     let entered = Directory::open(scene.dir.path()).unwrap().enter("tree");
     assert_eq!(entered.unwrap_err().kind(), ErrorKind::NotADirectory);
