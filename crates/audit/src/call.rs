@@ -14,17 +14,17 @@ use tarpc::server::Serve;
 use crate::outcome::{Outcome, outcome};
 use crate::{Audit, Entry};
 
-/// The other end of a connection.
+/// The client of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The caller's identity, such as `user:ada`; `unknown` if it cannot be told.
+    /// The caller's identity, such as `user:ada`; `unknown` if it cannot be determined.
     pub who: String,
     /// Origin of the connection: `unix`, or an address such as `127.0.0.1:41234`.
     pub from: String,
 }
 
-/// An order that is being executed. If it is dropped before its [`end`](Self::end), because the caller has disconnected, its result
-/// is recorded as unknown.
+/// A request that is being executed. If it is dropped before [`end`](Self::end) is called, because the caller has disconnected,
+/// its result is recorded as unknown.
 #[derive(Debug)]
 pub(crate) struct Call {
     audit: Audit,
@@ -34,7 +34,7 @@ pub(crate) struct Call {
 }
 
 impl Audit {
-    /// Begins to record a request that is allowed. Returns none for requests that only read, and for those that another node has
+    /// Begins to record an authorized request. Returns none for read-only requests, and for those that another node has
     /// forwarded, since that node records them.
     pub(crate) fn begin(&self, caller: &Caller, request: &ApiRequest) -> Option<Call> {
         if api::via(request) == Via::Peer {
@@ -45,9 +45,9 @@ impl Audit {
         Some(Call { audit: self.clone(), entry: Some(entry), has_params: has_params(request) })
     }
 
-    /// Records a request that was refused because of who sent it. `message` is the text that the caller gets.
+    /// Records a request that was denied because the caller lacks permission. `message` is the text that the caller receives.
     pub fn refused(&self, caller: &Caller, request: &ApiRequest, message: &str) {
-        // `taskd task show --timeline` asks for the task's entries on behalf of every user, and does without them.
+        // `taskd task show --timeline` requests the task's entries for every user, and tolerates a denial.
         if let ApiRequest::Audit { filter, .. } = request
             && filter.on.as_ref().is_some_and(|on| on.parse::<TaskId>().is_ok())
         {
@@ -59,7 +59,7 @@ impl Audit {
 }
 
 impl Call {
-    /// Records the order with its answer.
+    /// Records the request with its response.
     pub(crate) fn end(mut self, answer: &Result<ApiResponse, ServerError>) {
         let Some(mut entry) = self.entry.take() else { return };
         match answer {
@@ -110,7 +110,7 @@ impl Entry {
         Self { who, from, call, on: description.on, detail: description.detail, answer, message: None }
     }
 
-    /// Adds how the request was answered. A full id replaces its beginning.
+    /// Adds the outcome of the request. A full ID replaces its prefix.
     fn add(&mut self, outcome: Outcome) {
         self.on.retain(|known| !outcome.on.iter().any(|full| full.starts_with(known.as_str())));
         self.on.splice(0..0, outcome.on);
@@ -120,7 +120,7 @@ impl Entry {
     }
 }
 
-/// A server of the API that records the orders which it executes.
+/// An API server that records the state-changing requests that it executes.
 #[derive(Clone, Debug)]
 pub struct Recorded<S> {
     inner: S,
@@ -180,7 +180,7 @@ mod tests {
         Caller { who: "user:ada".to_owned(), from: "unix".to_owned() }
     }
 
-    /// Ends the log and returns its entries, the oldest first.
+    /// Stops the writer and returns the log's entries, oldest first.
     async fn entries(writer: Writer) -> Vec<AuditEntry> {
         let audit = writer.audit();
         assert!(writer.stop(Duration::from_secs(10)).await);

@@ -96,7 +96,7 @@ fn read(
             if end.is_some_and(|end| end.is_none_or(|end| place(position) > place(end))) {
                 return false;
             }
-            // A line that a crash has cut is not an entry.
+            // Skip a line that a crash has truncated.
             if let Ok(entry) = serde_json::from_str::<AuditEntry>(line) {
                 entries.push(entry);
                 bytes += line.len();
@@ -218,7 +218,7 @@ mod tests {
         let before = Cursor::parse(&cursor);
         assert_eq!(next(&directory, &mut cursor, 9_999), [10, 11, 13]);
 
-        // The clock goes back.
+        // The clock jumps backward.
         append(&mut orders, &[12]);
         append(&mut submissions, &[14]);
         let (repeated, _) = read(&directory, before, Some(Cursor::parse(&cursor)), usize::MAX).unwrap();

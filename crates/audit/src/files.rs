@@ -1,5 +1,4 @@
-//! The files of the audit log. Those of a series are numbered from the oldest to the newest. Readers can open them while they are
-//! written.
+//! The files of the audit log. The files of a series are numbered from oldest to newest, and can be read while they are written.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Extension of the files: one JSON object on each line.
 const EXTENSION: &str = "jsonl";
 
-/// Upper bound on the length of a line, in bytes. Longer ones are no entries.
+/// Upper bound on the length of a line, in bytes. Longer lines are ignored.
 pub(crate) const LINE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Error of a change to the audit log's files.
@@ -21,13 +20,12 @@ pub(crate) struct FileError {
     source: io::Error,
 }
 
-/// Files that are written one after the other. Each series has its own share of the disk, so that many submissions do not push the
-/// operators' orders out.
-/// The name of a series is the prefix of its file names.
+/// A sequence of rotated files, whose names start with the name of the series. Each series has its own disk quota, so that
+/// frequent submissions do not evict the entries of operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(const_into_str)]
 pub(crate) enum Series {
-    /// Operators' orders, and everything that was refused.
+    /// Operators' requests, and all denied requests.
     #[strum(to_string = "orders-")]
     Orders,
     /// Submissions of tasks.
@@ -59,7 +57,7 @@ struct Newest {
 }
 
 impl Files {
-    /// Describes the files of a series in `directory`. Creates nothing before the first line.
+    /// Creates a writer for a series in `directory`. No file is created before the first line.
     pub(crate) fn new(series: Series, directory: PathBuf, files_max: usize, file_bytes_max: u64) -> Self {
         Self { series, directory, files_max: files_max.max(1), file_bytes_max, newest: None }
     }
@@ -68,7 +66,7 @@ impl Files {
     /// opens the file again.
     pub(crate) fn append(&mut self, line: &[u8]) -> Result<(), FileError> {
         let mut newest = match self.newest.take() {
-            // Somebody may have deleted the file.
+            // The file may have been deleted externally.
             Some(newest) if newest.file.metadata().is_ok_and(|file| file.nlink() > 0) => newest,
             _ => self.open()?,
         };
@@ -77,7 +75,7 @@ impl Files {
             newest = self.create(newest.number + 1)?;
         }
         if let Err(source) = newest.file.write_all(line) {
-            // A part of the line may have been written. If it cannot be removed, `open` ends it.
+            // A part of the line may have been written. If it cannot be removed, `open` terminates it with a newline.
             let _ = newest.file.set_len(newest.bytes);
             return Err(FileError { action: "write to", path: newest.path, source });
         }
@@ -107,7 +105,7 @@ impl Files {
         if bytes > 0 {
             file.read_exact_at(&mut last, bytes - 1).map_err(failed("read", &path))?;
         }
-        // A crash has cut the last line.
+        // A crash has truncated the last line.
         if last != *b"\n" {
             file.write_all(b"\n").map_err(failed("write to", &path))?;
             bytes += 1;

@@ -6,19 +6,19 @@ use proto::audit::AuditAnswer;
 use proto::task::TaskView;
 use text::and;
 
-/// How a request was answered.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outcome {
     pub(crate) answer: AuditAnswer,
     /// Text of the error, if there is one.
     pub(crate) message: Option<String>,
-    /// Ids and names of objects that only the answer names in full.
+    /// IDs and names of objects that only the response names in full.
     pub(crate) on: Vec<String>,
-    /// Further words about what was done.
+    /// Additional details of what was done.
     pub(crate) detail: Option<String>,
 }
 
-/// Describes the answer to a request.
+/// Describes the response to a request.
 pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
     match response {
         ApiResponse::Submit(answer) => answer.as_ref().map_or_else(failed, |tasks| submission(tasks)),
@@ -43,7 +43,7 @@ pub(crate) fn outcome(response: &ApiResponse) -> Outcome {
         ApiResponse::ConfigApply(answer) | ApiResponse::ConfigChange(answer) => {
             let mut outcome =
                 of(answer, |applied| (Vec::new(), Some(format!("revision {}", applied.revision))));
-            // The mistakes in a file follow in further lines, and may repeat arguments of commands.
+            // The remaining lines list the errors in the file, and may quote arguments of commands.
             if let Some((first, _)) = outcome.message.as_deref().and_then(|message| message.split_once('\n'))
             {
                 outcome.message = Some(first.trim_end_matches(':').to_owned());
@@ -97,7 +97,7 @@ fn failed(error: &ApiError) -> Outcome {
     Outcome { answer, message: Some(error.message.clone()), on: Vec::new(), detail: None }
 }
 
-/// Describes the answer to a submission, whose tasks are accepted or refused one by one.
+/// Describes the response to a submission, whose tasks are accepted or rejected individually.
 fn submission(tasks: &[Submitted]) -> Outcome {
     let (mut on, mut existing, mut refused, mut message) = (Vec::new(), 0, 0, None);
     for task in tasks {

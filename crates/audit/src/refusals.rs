@@ -1,25 +1,25 @@
-//! Limits the entries about refused calls, because every user of the machine can cause them: without a limit, a loop would push
-//! older entries out of the audit log.
+//! Rate limiting of entries about denied calls. Every user of the machine can cause them, so without a limit a loop would evict
+//! older entries from the audit log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clock::{Instant, LogLimiter};
 
-/// Time after which a caller's refusals are counted anew.
+/// Time after which the counts of denials are reset.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Number of refusals of one caller that are recorded one by one in a [`PERIOD`]. After them, only every refusal is recorded whose
-/// number is a power of two.
+/// Number of denials of one caller that are all recorded in a [`PERIOD`]. After that, a denial is recorded only if its number is
+/// a power of two.
 pub(crate) const EACH_MAX: u64 = 60;
 
-/// Upper bound on the number of callers that are counted one by one. Further callers are counted together.
+/// Upper bound on the number of callers that are counted individually. Further callers share one counter.
 const CALLERS_MAX: usize = 1_000;
 
-/// Shortest time between two refusals in the process's log.
+/// Minimum time between two denials in the process's log.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Counts refused calls.
+/// Counts denied calls.
 #[derive(Debug)]
 pub(crate) struct Refusals {
     began: Instant,
@@ -38,7 +38,7 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal of the caller `who`. Returns the caller's number of refusals in this period if this one is to be recorded.
+    /// Counts a denial of the caller `who`. Returns the caller's number of denials in this period if this one is to be recorded.
     pub(crate) fn count(&mut self, who: &str, now: Instant) -> Option<u64> {
         if now.since(self.began) >= PERIOD {
             (self.began, self.by_caller) = (now, BTreeMap::new());
@@ -49,7 +49,7 @@ impl Refusals {
         (*count <= EACH_MAX || count.is_power_of_two()).then_some(*count)
     }
 
-    /// Returns the number of refusals that were kept out of the process's log since the last one, if this one is to be logged.
+    /// Returns the number of denials that were suppressed since the last logged one, if this one is to be logged.
     pub(crate) fn log(&mut self, now: Instant) -> Option<u64> {
         self.log_limiter.due(now)
     }

@@ -20,11 +20,11 @@ const BLOCK_BYTES: usize = 64 * 1024;
 /// Upper bound on the size of a page, in bytes. A node may hold the pages of many members at a time.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Number of entries in a row from before the requested time that end a search. One of them is not enough, because a machine's clock
-/// can be wrong for a while after its start.
+/// Number of consecutive entries older than the requested time after which a search stops. One is not enough, because a machine's
+/// clock can be wrong for a while after boot.
 const OLDER_MAX: u32 = 1_000;
 
-/// Lowest number of digits by which a task is found.
+/// Minimum length of a task ID prefix that matches.
 const BEGINNING_MIN: usize = 4;
 
 /// Default number of entries on a page.
@@ -33,20 +33,20 @@ const ENTRIES: u32 = 100;
 /// Upper bound on the time of a search. The whole log takes about half a second if the disk is fast.
 const SEARCH_WITHIN: Duration = Duration::from_secs(2);
 
-/// Returns the number of entries that `filter` asks for.
+/// Returns the number of entries that `filter` requests.
 fn limit(filter: &AuditFilter) -> usize {
     filter.limit.unwrap_or(ENTRIES).min(ENTRIES_MAX) as usize
 }
 
 impl Audit {
-    /// Returns this node's entries that match `filter`, newest first. Reads on a blocking thread, which ends soon after the future is
-    /// dropped.
+    /// Returns this node's entries that match `filter`, newest first. Reads on a blocking thread, which stops soon after the
+    /// future is dropped.
     pub async fn search(&self, filter: AuditFilter) -> AuditPage {
         let gap = |why: String| AuditPage {
             missing: vec![AuditGap { node: self.node().clone(), why }],
             ..AuditPage::default()
         };
-        // The thread holds the permit: a disk that hangs blocks a few threads and no more.
+        // The thread holds the permit, so a hung disk blocks a bounded number of threads.
         let Ok(permit) = Arc::clone(self.searches()).acquire_owned().await else {
             return gap("is shutting down".to_owned());
         };
@@ -74,7 +74,7 @@ impl Audit {
     }
 }
 
-/// Searches the log in `directory`. If `give_up` has ended the search, also returns the time up to which it is complete.
+/// Searches the log in `directory`. If `give_up` has stopped the search, also returns the time back to which it is complete.
 fn search(
     directory: &Path,
     filter: &AuditFilter,
@@ -104,13 +104,13 @@ fn search_series(
     };
     for (_, path) in files.into_iter().rev() {
         let mut blocks = match File::open(path) {
-            // The writer has just deleted it.
+            // The writer has just deleted the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             opened => Blocks::new(opened?)?,
         };
         while let Some(lines) = blocks.previous()? {
             for line in lines.rsplit(|byte| *byte == b'\n') {
-                // Lines that a crash has cut are no entries.
+                // Skip lines that a crash has truncated.
                 let Some((at_ms, line)) =
                     std::str::from_utf8(line).ok().and_then(|line| Some((time(line)?, line)))
                 else {
@@ -143,8 +143,8 @@ fn search_series(
     Ok((page, None))
 }
 
-/// Returns texts that are in the line of every entry that matches `filter`. To look for them is five times as fast as to parse each
-/// line.
+/// Returns substrings that occur in the line of every entry that matches `filter`. Searching for them is five times as fast as
+/// parsing each line.
 fn parts(filter: &AuditFilter) -> Vec<String> {
     let on =
         filter.on.as_deref().map(|on| on.get(..BEGINNING_MIN).filter(|_| is_hexadecimal(on)).unwrap_or(on));
@@ -166,7 +166,7 @@ pub fn matches(filter: &AuditFilter, entry: &AuditEntry) -> bool {
         && filter.on.as_ref().is_none_or(|on| entry.on.iter().any(|object| is_same(object, on)))
 }
 
-/// Returns true if `object` is `wanted`, or if one is a task's id and the other one its beginning.
+/// Returns true if `object` is `wanted`, or if one is a task ID and the other a prefix of it.
 fn is_same(object: &str, wanted: &str) -> bool {
     const ID: usize = 32;
     let (short, long) = if object.len() < wanted.len() { (object, wanted) } else { (wanted, object) };
@@ -188,12 +188,12 @@ pub struct Pages {
     page: AuditPage,
     /// The archive's entries, most of which are copies of the members' entries.
     archived: Vec<AuditEntry>,
-    /// Time of the oldest entry on the page that ends latest. Before it, entries are missing.
+    /// The latest time at which a truncated page ends. Entries before it may be missing.
     complete_from_ms: u64,
 }
 
 impl Pages {
-    /// Creates an empty page for the entries that `filter` asks for.
+    /// Creates an empty page for the entries that `filter` requests.
     pub fn new(filter: &AuditFilter) -> Self {
         Self { limit: limit(filter), page: AuditPage::default(), archived: Vec::new(), complete_from_ms: 0 }
     }
@@ -211,8 +211,8 @@ impl Pages {
         missing.extend(page.missing);
     }
 
-    /// Adds the archive's entries. Those that a member has returned too appear only once, regardless of the order of the calls.
-    /// Identical entries in one log are separate requests, and all of them are kept.
+    /// Adds the archive's entries. An entry that a member has also returned appears only once, regardless of the order of the
+    /// calls. Identical entries in one log are separate requests, and all of them are kept.
     pub fn add_archived(&mut self, page: AuditPage) {
         if let Some(last) = page.entries.last().filter(|_| page.more) {
             self.complete_from_ms = self.complete_from_ms.max(last.at_ms);
@@ -227,7 +227,7 @@ impl Pages {
         self.page.missing.push(AuditGap { node, why: why.into() });
     }
 
-    /// Returns the merged page, without entries that may have missing ones in between.
+    /// Returns the merged page, without the entries from before the time from which it is complete.
     pub fn finish(mut self) -> AuditPage {
         let mut entries = std::mem::take(&mut self.archived);
         for entry in &self.page.entries {
@@ -246,7 +246,7 @@ impl Pages {
 /// Reads a file backwards, in blocks of whole lines.
 struct Blocks {
     file: File,
-    /// Offset before which nothing has been read yet.
+    /// The number of unread bytes at the start of the file.
     left: u64,
     /// End of a line whose beginning is before `left`.
     rest: Vec<u8>,
@@ -355,7 +355,7 @@ mod tests {
         let of = |times: std::ops::Range<u64>| {
             times.map(|at_ms| entry(at_ms, "user:ada", &["a task with a name"], AuditAnswer::Done))
         };
-        // Several blocks, and a line that a crash has cut.
+        // Several blocks, and a line that a crash has truncated.
         write(&dir.path().join("orders-00000009.jsonl"), of(0..2_000));
         write(&dir.path().join("orders-00000010.jsonl"), of(2_001..2_100));
         write(&dir.path().join("submissions-00000001.jsonl"), of(2_000..2_001));
@@ -409,7 +409,7 @@ mod tests {
         };
         assert_eq!(merged(9, [page(&[6, 4], false), page(&[5, 3], false)]), (vec![6, 5, 4, 3], false));
         assert_eq!(merged(3, [page(&[6, 4], false), page(&[5, 3], false)]), (vec![6, 5, 4], true));
-        // The second log ended its page early, and may have entries between 3 and 5.
+        // The second log's page is truncated, and that log may have entries between 3 and 5.
         assert_eq!(merged(9, [page(&[6, 3], false), page(&[7, 5], true)]), (vec![7, 6, 5], true));
 
         let with_archive = |limit, members, archived| {

@@ -33,11 +33,11 @@ const SEARCHES_MAX: usize = 2;
 pub struct Limits {
     /// Number of files that are kept of each series, including the one that is being written.
     pub files_max: usize,
-    /// Size at which another file is begun, in bytes.
+    /// Size at which a file is rotated, in bytes.
     pub file_bytes_max: u64,
-    /// Number of entries that can wait for the disk. Further entries are lost.
+    /// Number of entries that can be queued for the disk. Further entries are lost.
     pub queue_max: usize,
-    /// Pause after the disk has refused an entry.
+    /// Pause after a failed write.
     pub retry: Duration,
 }
 
@@ -76,7 +76,7 @@ struct State {
     refusals: Refusals,
     /// Error of the last attempt to write. `None` if it succeeded.
     failure: Option<String>,
-    /// Set when the log is to end after the entries that wait.
+    /// Set when the thread must exit after writing the queued entries.
     closing: bool,
 }
 
@@ -121,7 +121,7 @@ impl Audit {
         }
         let line = logged.filter(|_| !unread).map(|more| (entry.clone(), more));
         if !recorded {
-            // The next refusal that is recorded tells the number.
+            // The next recorded denial includes the count.
         } else if state.waiting.len() < self.0.limits.queue_max {
             state.waiting.push_back(entry);
         } else {
@@ -136,7 +136,7 @@ impl Audit {
         }
     }
 
-    /// Returns the reason why entries are not being written, and how many were lost since when. `None` if all is well.
+    /// Returns the reason why entries are not being written, and how many were lost since when. `None` if the log is healthy.
     pub fn trouble(&self) -> Option<String> {
         let state = self.0.state();
         let lost = state.lost.map(|lost| {
@@ -152,12 +152,12 @@ impl Audit {
     }
 }
 
-/// Owner of the thread that writes the audit log. Dropping it ends the thread after the entries that wait, without waiting for it.
+/// Owner of the thread that writes the audit log. Dropping it does not block; the thread writes the queued entries and exits.
 #[derive(Debug)]
 pub struct Writer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
-    /// Closed by the end of the thread.
+    /// Closed when the thread exits.
     ended: oneshot::Receiver<()>,
 }
 
@@ -165,7 +165,7 @@ impl Writer {
     /// Starts the audit log of `node` in `directory`, which is created with the first entry.
     ///
     /// # Errors
-    /// The operating system starts no thread.
+    /// The thread cannot be spawned.
     pub fn start(
         node: NodeId,
         directory: PathBuf,
@@ -191,8 +191,8 @@ impl Writer {
         Audit(Arc::clone(&self.shared))
     }
 
-    /// Writes the entries that wait, and ends the thread. Returns false if that takes longer than `within`, because the disk hangs;
-    /// the thread then ends with the process.
+    /// Writes the queued entries, and stops the thread. Returns false if that takes longer than `within`, because the disk hangs;
+    /// the thread then exits with the process.
     pub async fn stop(mut self, within: Duration) -> bool {
         self.close();
         if tokio::time::timeout(within, &mut self.ended).await.is_err() {
@@ -237,8 +237,8 @@ impl Shared {
         }
     }
 
-    /// Returns the next entry to write: the oldest one that waits, or else a report of lost entries, with their number. Waits for
-    /// an entry; returns none at the end of the log.
+    /// Returns the next entry to write: the oldest queued one, or else a report of lost entries, with their number. Waits for an
+    /// entry; returns none once the log is closed.
     fn next(&self) -> Option<(AuditEntry, u64)> {
         let quiet = |state: &mut State| state.waiting.is_empty() && state.lost.is_none() && !state.closing;
         let mut state = self.changed.wait_while(self.state(), quiet).unwrap_or_else(PoisonError::into_inner);
@@ -246,7 +246,7 @@ impl Shared {
         entry.or_else(|| state.lost.map(|lost| (self.report(lost), lost.count)))
     }
 
-    /// Notes that an entry has been written, which reported `reported` lost entries.
+    /// Records that an entry has been written, which reported `reported` lost entries.
     fn written(&self, reported: u64) {
         let mut state = self.state();
         if let Some(lost) = &mut state.lost {
@@ -277,7 +277,7 @@ impl Shared {
         })
     }
 
-    /// Notes that the disk has refused an entry, and waits before the next attempt. Returns false if the log ends meanwhile.
+    /// Records a failed write, and waits before the retry. Returns false if the log is closed meanwhile.
     fn refused(&self, why: String) -> bool {
         let mut state = self.state();
         if state.failure.is_none() {
@@ -295,7 +295,7 @@ impl Shared {
     }
 }
 
-/// Writes entries until the log is closed and no entry waits.
+/// Writes entries until the log is closed and the queue is empty.
 fn write_out(shared: &Shared, mut orders: Files, mut submissions: Files) {
     while let Some((entry, reported)) = shared.next() {
         let files = if is_submission(&entry) { &mut submissions } else { &mut orders };
@@ -320,7 +320,7 @@ fn is_submission(entry: &AuditEntry) -> bool {
     matches!(entry.call.as_str(), "submit" | "worker_sync") && entry.answer != AuditAnswer::Refused
 }
 
-/// Writes an entry to the process's log. `more` refusals were left out before this one.
+/// Writes an entry to the process's log. `more` denials were suppressed before this one.
 fn log(entry: &AuditEntry, more: u64) {
     let AuditEntry { who, from, call, on, answer, .. } = entry;
     let (on, detail) = (on.join(" "), entry.detail.as_deref());
@@ -336,13 +336,13 @@ fn log(entry: &AuditEntry, more: u64) {
     }
 }
 
-/// Adds to the words about a refused call how often its caller was refused lately.
+/// Appends the caller's number of recent denials to the detail of a denied call.
 fn numbered(detail: Option<String>, count: u64) -> String {
     let detail = detail.map(|detail| format!("{detail}; ")).unwrap_or_default();
     format!("{detail}denied request {count} from this caller within a minute")
 }
 
-/// Cuts a text after [`TEXT_BYTES_MAX`] bytes.
+/// Truncates a text to [`TEXT_BYTES_MAX`] bytes.
 fn shorten(mut text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -431,7 +431,7 @@ mod tests {
         audit.record(cancel(0));
         let trouble = until(|| audit.trouble()).await;
         assert!(trouble.starts_with(&format!("failed to create {}", directory.display())), "{trouble}");
-        // The first entry is in the hands of the thread, and four more fit into the queue.
+        // The thread has dequeued the first entry, and four more fit into the queue.
         for id in 1..=7 {
             audit.record(cancel(id));
         }
