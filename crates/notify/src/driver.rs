@@ -166,7 +166,7 @@ impl Driver {
         });
         let update = self.options.notices.update(errors.collect());
         let states = tokio::time::timeout(POLL_TIMEOUT, update).await;
-        // The store fails only when the term is ending.
+        // The store fails only when the leader is stepping down.
         let Ok(Ok(mut states)) = states else { return };
         for (name, slot) in &mut self.slots {
             let state = states.remove(name).unwrap_or_default();

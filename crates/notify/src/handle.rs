@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::transport::DELIVERY_TIMEOUT;
 
-/// The maximum time that a request waits for the owner loop, which first has to learn the targets.
+/// The maximum time that a request waits for the owner loop, which first has to load the targets.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A request to the owner loop.

@@ -13,7 +13,7 @@ pub struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
-        // The label leaves room for renamed targets.
+        // The limit on label values leaves room for renamed targets.
         let counter = || ByName::new("target", [], 2 * TARGETS_MAX, Counter::default);
         Self { sent: counter(), failures: counter(), dropped: counter() }
     }

@@ -125,7 +125,7 @@ impl Sender {
             self.report(warning, now_ms);
         } else if let Some(rejection) = rejection {
             self.report(rejection, now_ms);
-            // Nothing is retried, so later events that wait for their turn are not a sign of a failure.
+            // Nothing is retried, so later queued events do not indicate a failure.
             self.status.send_modify(|status| status.failing_since_ms = None);
         } else if !self.outbox.has_rejected() && self.status.borrow().error.is_some() {
             tracing::info!(name = self.name, "notifications are being delivered again");

@@ -1,4 +1,4 @@
-//! The order and the use of space in messages for people: failures come first, and names before details before output.
+//! The layout of human-readable messages: failures come first, and space goes to names, then details, then output.
 
 use proto::runner::TAIL_BYTES_MAX;
 
@@ -40,7 +40,7 @@ impl Message<'_> {
     /// Returns the entries with their labels, the most urgent first.
     pub(super) fn by_urgency(&self) -> Vec<(String, &Entry)> {
         let labeled = self.entries.iter().enumerate().map(|(index, entry)| {
-            // The new order must not suggest that a later failure is over.
+            // Reordering must not suggest that a later failure was resolved.
             let relapses = |(other, later): (usize, &Entry)| {
                 later.subject == entry.subject
                     && later.urgency() <= 2

@@ -97,7 +97,7 @@ impl Entry {
         }
     }
 
-    /// Returns the event for people, such as `node lost` or `failed (12 times)`.
+    /// Returns the human-readable name of the event, such as `node lost` or `failed (12 times)`.
     fn label(&self) -> String {
         let event = words(self.event);
         if self.count > 1 { format!("{event} ({} times)", text::count(self.count)) } else { event }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::plain::printable;
 use super::{Entry, Message};
 
-/// The maximum length of a subject or reason in `{text}`, in bytes, so that those of one event always fit.
+/// The maximum length of a subject or reason in `{text}`, in bytes, so that both always fit for one event.
 const LINE_BYTES_MAX: usize = 1200;
 /// The maximum length of `{text}`, in bytes. ntfy accepts a message of 4 KiB in a document of 8 KiB, and JSON can double the size.
 const TEXT_BYTES_MAX: usize = 3500;

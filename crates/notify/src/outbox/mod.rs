@@ -282,8 +282,8 @@ fn batch(mut notices: Vec<Notice>, limit: Option<usize>) -> Batch {
 }
 
 impl Ping {
-    /// Returns the successes that would tell a dead man's switch that all is well although it no longer is, and the failures that
-    /// were recorded only to detect this. They are acknowledged together, so that no success outlives its failure.
+    /// Returns the successes that would falsely report health to a dead man's switch, and the failures that were recorded only to
+    /// detect this. They are acknowledged together, so that no success outlives its failure.
     fn skipped(&self, notices: &[Notice], wall: WallMs) -> Vec<Notice> {
         let is_obsolete = |success: &Notice| {
             let is_later_failure = |other: &Notice| {

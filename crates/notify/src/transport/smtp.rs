@@ -24,9 +24,9 @@ const QUIT_TIMEOUT: Duration = Duration::from_millis(500);
 const RECIPIENT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The maximum number of recipients whose errors are quoted.
 const QUOTED_MAX: usize = 3;
-/// The maximum number of recipients to which a rejected mail is offered separately.
+/// The maximum number of recipients for which a rejected mail is retried separately.
 const SEPARATE_MAX: usize = 3;
-/// The time from the start of a delivery until these offers end. It leaves time to report the rejection instead of a timeout.
+/// The deadline of these retries, from the start of a delivery. It leaves time to report the rejection instead of a timeout.
 const SEPARATE_WITHIN: Duration = Duration::from_secs(18);
 
 /// A recipient that the server has not accepted.
@@ -142,8 +142,8 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
     Ok(connection)
 }
 
-/// Names the recipients that are not among the `refusals`, and adds those that the server does not accept. Returns false if one of
-/// them has left the connection unusable, so that the others need a new one. Fails if no recipient remains.
+/// Sends RCPT TO for the recipients that are not among the `refusals`, and adds those that the server does not accept. Returns
+/// false if one of them has left the connection unusable, so that the others need a new one. Fails if no recipient remains.
 async fn add_recipients(
     connection: &mut AsyncSmtpConnection,
     mail: &Mail,
