@@ -23,7 +23,7 @@ pub(crate) const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of threads that encode files or write to the data directory: one for each loop.
 const THREADS_MAX: usize = 4;
 
-/// The requests to archive the backlog at once, counted since the start.
+/// The number of requests to archive the backlog immediately, since the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flushes {
     pub(crate) requested: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Context {
     pub(crate) index: Index,
     pub(crate) health: Health,
     pub(crate) blocking: Blocking,
-    /// Serializes the accesses to the audit position, including those whose callers have given up.
+    /// Serializes the accesses to the audit position, including those whose callers have timed out.
     pub(crate) cursor_file: Blocking,
     /// The dispatcher's backlog, while this node leads.
     pub(crate) backlog: watch::Sender<Option<Backlog>>,
@@ -173,7 +173,7 @@ impl Context {
         self.lineage.send_replace(Some(lineage));
     }
 
-    /// Asks the dispatcher for its backlog, which also shows whether this node leads.
+    /// Queries the dispatcher for its backlog, which also shows whether this node leads.
     pub(crate) async fn poll_backlog(&self) -> Result<(), ApiError> {
         let polled = ask(self.options.sources.archive_backlog()).await;
         let backlog = match &polled {

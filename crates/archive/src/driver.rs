@@ -29,10 +29,10 @@ const BLOCKING_THREADS_MAX: usize = 32;
 /// The maximum interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The running thread. Dropping it ends the thread's work without waiting.
+/// The running thread. Dropping it stops the thread's work without waiting.
 #[derive(Debug)]
 pub(crate) struct Driver {
-    /// Receives the time by which the thread must have ended.
+    /// Receives the time by which the thread must have exited.
     stop: oneshot::Sender<Instant>,
     ended: oneshot::Receiver<()>,
     thread: Option<JoinHandle<()>>,
@@ -60,10 +60,10 @@ impl Driver {
         (Self { stop, ended, thread: spawned.ok() }, Handle::new(context, calls))
     }
 
-    /// Lets the thread upload what is waiting, and returns after at most `within`.
+    /// Lets the thread upload the pending data, and returns after at most `within`.
     pub(crate) async fn stop(self, within: Duration) {
         let within = within.min(Duration::from_secs(3_600));
-        // The remaining time lets the thread end before this function gives up on it.
+        // The remaining tenth of the time lets the thread exit before this function times out.
         let _ = self.stop.send(Instant::now() + within.mul_f32(0.9));
         if timeout(within, self.ended).await.is_err() {
             tracing::warn!("the archive did not stop in time");

@@ -32,7 +32,7 @@ pub(crate) type Call = BoxFuture<'static, ()>;
 
 /// A handle to an [`Archive`](crate::Archive). Clones are cheap.
 ///
-/// Every call has a deadline and can be cancelled. A query fails with `Unknown` if the storage is unavailable or the index is
+/// Every call has a deadline and can be canceled. A query fails with `Unknown` if the storage is unavailable or the index is
 /// incomplete, so an empty result means that the archive does not have the data.
 #[derive(Clone, Debug)]
 pub struct Handle {
@@ -127,7 +127,7 @@ impl Handle {
     /// Returns success rates and durations. The leader first archives its backlog, for at most 2 s.
     ///
     /// # Errors
-    /// Fails with `Invalid` if the query is.
+    /// Fails with `Invalid` if the query is invalid.
     pub async fn trends(&self, query: TrendQuery) -> Result<Trends, ApiError> {
         let (context, queries) = (Arc::clone(&self.context), self.queries.clone());
         let work = async move {
@@ -166,7 +166,7 @@ impl Handle {
         self.call(work.boxed()).await
     }
 
-    /// Runs `work` on the archive's thread, until it ends or the caller gives up.
+    /// Runs `work` on the archive's thread, until it completes or the call is canceled or times out.
     async fn call<T: Send + 'static>(
         &self,
         work: BoxFuture<'static, Result<T, ApiError>>,

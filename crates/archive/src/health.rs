@@ -89,7 +89,7 @@ impl Health {
         }
     }
 
-    /// Forgets the error of an activity that is no longer this node's duty.
+    /// Clears the error of an activity that this node no longer performs.
     pub(crate) fn dismiss(&self, activity: Activity) {
         self.take(activity);
     }

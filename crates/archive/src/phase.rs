@@ -58,7 +58,8 @@ mod machine {
             self.phase.handle.clone()
         }
 
-        /// Makes one attempt to upload the waiting output and audit entries, and ends the thread. Returns after at most `within`.
+        /// Makes one attempt to upload the pending output and audit entries, and stops the thread. Returns after at most
+        /// `within`.
         #[edge(to = Stopped)]
         pub async fn stop(self, within: Duration) -> Archive<Stopped> {
             self.phase.driver.stop(within).await;

@@ -183,7 +183,7 @@ impl Sources for Fake {
     }
 }
 
-/// A leader with a data directory and a separate archive directory. Its clock stands still.
+/// A leader with a data directory and a separate archive directory. Its clock advances only manually.
 pub(crate) struct Fixture {
     pub(crate) root: PathBuf,
     pub(crate) fake: Arc<Fake>,
@@ -206,7 +206,7 @@ impl Fixture {
             data_dir,
             retention_age: Duration::from_millis(30 * DAY_MS),
             retention_bytes: u64::MAX,
-            // Nothing is uploaded because a timer has fired.
+            // Long enough that no timer triggers an upload.
             flush_interval: Duration::from_secs(3_600),
             sources: fake.clone(),
             clock: Arc::new(clock.clone()),

@@ -20,7 +20,7 @@ pub(crate) struct OutputRow {
     /// The position of `bytes` in the whole output.
     pub(crate) offset: u64,
     pub(crate) bytes: Vec<u8>,
-    /// Whether the attempt has ended and no output follows.
+    /// Whether the attempt has finished and no output follows.
     pub(crate) is_last: bool,
 }
 

@@ -15,7 +15,8 @@ pub(super) fn map<T: Send, U: Send>(
     let (mut items, mut done) = (items.into_iter(), Vec::new());
     if !is_awaited() {
         thread::scope(|scope| {
-            // A thread cannot raise its priority again, so this one ends with the work. On Linux, the call affects no other thread.
+            // A thread cannot raise its priority again, so this one exits after the work. On Linux, the call affects no other
+            // thread.
             let lowered = || {
                 let _ = rustix::process::setpriority_process(None, NICENESS);
                 while !is_awaited()

@@ -16,7 +16,7 @@ pub(crate) enum Error {
     /// The local database cannot be read or written.
     #[error("cannot use the archive's index in {}: {reason}", directory.display())]
     Database { directory: PathBuf, reason: String },
-    /// The index lacks files that the answer may depend on.
+    /// The index lacks files that the result may depend on.
     #[error("the archive is still being indexed; try again later (see taskd archive status)")]
     Incomplete,
     /// The storage has not responded in time.

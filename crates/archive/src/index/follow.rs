@@ -41,7 +41,7 @@ const RECONCILE_RETRY_MAX: Duration = Duration::from_secs(60);
 /// The number of files that one transaction removes.
 const REMOVALS_MAX: usize = 256;
 
-/// The knowledge that catch-ups have about one of this cluster's streams.
+/// The progress of the catch-ups in one of this cluster's streams.
 #[derive(Debug)]
 struct Position {
     /// The time in the name of the newest file that a listing has returned. Files that this node has written do not count, because

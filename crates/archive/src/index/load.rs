@@ -94,8 +94,8 @@ impl Index {
         Ok(())
     }
 
-    /// Indexes a file again, because its contents differ from what the index says. Fails with [`Error::Incomplete`] if the
-    /// file is intact, since the caller has then missed its records.
+    /// Indexes a file again, because its contents differ from the index. Fails with [`Error::Incomplete`] if the file is intact,
+    /// since the caller has then missed its records.
     pub(super) async fn reload(&self, name: FileName) -> Result<(), Error> {
         let size = self.known(name.at_ms..name.at_ms + 1).await?.get(&name).map_or(0, |known| known.size);
         let mut queue = Queue { files: vec![(name.clone(), size)], failures: Vec::new() };

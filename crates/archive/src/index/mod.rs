@@ -1,11 +1,11 @@
 //! A local cache in SQLite that locates the archive's records. It can be deleted at any time, and is then rebuilt.
 //!
-//! The index has no row for each task, which would make it slow to write. It has a full-text document for each *span*: the records of
-//! one block that lie within a minute. The IDs of spans sort by time. A query finds the spans that may match, reads their blocks from
-//! the storage and checks the records.
+//! The index has no row for each task, which would make it slow to write. It has a full-text document for each *span*: the
+//! records of one block that lie within a minute. The IDs of spans sort by time. A query finds the spans that may match, reads
+//! their blocks from the storage and checks the records.
 //!
 //! **Invariants**
-//! - A file is indexed completely or not at all, and the order in which files are indexed does not affect any answer.
+//! - A file is indexed completely or not at all, and the order in which files are indexed does not affect any result.
 //! - A record is reported as absent only after [`Index::confirm`] has succeeded.
 //! - The memory in use depends on the number of files of one day, and not on the size of the history.
 //!

@@ -1,7 +1,8 @@
 //! Tasks that have several records, because they were retried, acknowledged or restored.
 //!
-//! The index has no row for an ordinary record, so it cannot tell what a revised record replaces. It marks the task as unresolved.
-//! [`Index::resolve`] then reads the task's records from their files, and subtracts all but the newest from the rollups.
+//! The index has no row for an ordinary record, so it cannot determine what a revised record replaces. It marks the task as
+//! unresolved. [`Index::resolve`] then reads the task's records from their files, and subtracts all but the newest from the
+//! rollups.
 
 use proto::TaskId;
 use rusqlite::{Connection, Result, Row, params};

@@ -29,7 +29,7 @@ pub(super) struct State {
     pub(super) reconciled: Option<u64>,
     /// The last ticket that was taken.
     pub(super) requested: u64,
-    /// The ticket that must be served before any query is answered.
+    /// The ticket that must be served before any query returns.
     required: u64,
     /// The last ticket whose catch-up has finished.
     pub(super) attempted: u64,

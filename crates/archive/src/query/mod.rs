@@ -1,7 +1,7 @@
-//! Answers queries from the index and the files that it points to.
+//! Serves queries from the index and the files that it points to.
 //!
-//! **Invariant:** an answer never omits records silently. If the index or the storage cannot provide them, the query fails, or the
-//! answer says that it is incomplete.
+//! **Invariant:** a result never omits records silently. If the index or the storage cannot provide them, the query fails, or the
+//! result is marked as incomplete.
 
 mod audit;
 mod find;

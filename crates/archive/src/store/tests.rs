@@ -51,7 +51,7 @@ async fn an_unmounted_directory_is_neither_empty_nor_created_again() {
     assert!(!fixture.root.exists());
 }
 
-/// Answers one request with each status and error code, and returns the heads of the requests.
+/// Responds to one request with each status and error code, and returns the heads of the requests.
 fn serve(listener: &TcpListener, responses: &[(u16, &str)]) -> Vec<String> {
     let answer = |(status, code): &(u16, &str)| {
         let mut stream = BufReader::new(listener.accept().unwrap().0);

@@ -23,7 +23,7 @@ const FULL_PIECES: usize = 1_000;
 /// their reconciliations, so they would report its output as missing.
 const RENAME_AFTER_MS: u64 = 20_000;
 
-/// The state of the output uploads. It outlives a cancelled attempt, so that the next one stores no file twice.
+/// The state of the output uploads. It outlives a canceled attempt, so that the next one stores no file twice.
 #[derive(Debug, Default)]
 pub(crate) struct OutputUploader {
     pending: VecDeque<Upload>,
