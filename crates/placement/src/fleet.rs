@@ -1,4 +1,4 @@
-//! Runners as the leader knows them: which are members, what each offers, and what is to be sent to it.
+//! The leader's view of the runners: their membership, their capacity, and the calls that are pending for each.
 
 mod availability;
 pub(crate) mod calls;
@@ -25,12 +25,12 @@ use self::quarantine::Quarantine;
 pub(crate) use self::runner::Runner;
 pub(crate) use self::workers::Seat;
 
-/// Number of attempts that the leader retains per node in order to have their output deleted. If there are more, the output of
-/// the oldest stays until the node's own limits remove it.
+/// Maximum number of pending output deletions per node. Beyond it, the output of the oldest attempt stays until the node's own
+/// limits remove it.
 const PURGED_MAX: usize = 65_536;
 
-/// Runners of all known nodes, with indices by which a node for a task is found. A [`Runner`] is changed only through the methods
-/// of this type, so that the indices always agree with it.
+/// The runners of all known nodes, with the indices used to select a node for a task. A [`Runner`] is changed only through the
+/// methods of this type, so that the indices stay consistent.
 #[derive(Debug, Default)]
 pub struct Fleet {
     list: BTreeMap<NodeId, Runner>,
@@ -40,15 +40,15 @@ pub struct Fleet {
     free: BTreeSet<(Reverse<u32>, NodeId)>,
     /// Nodes that an operator has drained, including nodes that are not known otherwise.
     drained: BTreeSet<NodeId>,
-    /// Nodes that keep their free slots for a task that needs several, with the task's position in the queue and its class.
+    /// Nodes whose free slots are reserved for a multi-slot task, with the task's queue position and class.
     reserved: BTreeMap<NodeId, (Place, ClassId)>,
     /// Nodes by each of their labels.
     carriers: BTreeMap<Label, BTreeSet<NodeId>>,
-    /// Nodes that have gained room since tasks were last assigned, so that tasks which found no node before may fit now.
+    /// Nodes that have gained capacity since tasks were last assigned, so that tasks which found no node before may fit now.
     opened: BTreeSet<NodeId>,
     /// Nodes whose labels, slots, kinds, users or capabilities have changed since tasks were last assigned.
     renewed: BTreeSet<NodeId>,
-    /// Times at which nodes start or stop taking work merely because time passes.
+    /// Times at which nodes start or stop accepting work because a hold or a heartbeat expires.
     turns: BTreeSet<(Instant, NodeId)>,
     /// Number of running attempts of each kind of task that has a quota.
     kinds: BTreeMap<String, Kind>,
@@ -63,8 +63,7 @@ pub struct Fleet {
     /// Time before which no node counts as having left the cluster, because a new leader may not know all members yet.
     gone_from: Instant,
     epoch: Epoch,
-    /// Number of grants that this leader has given. A grant is the number with which a runner recognizes calls that are meant for
-    /// it; each is used only once.
+    /// Number of grants that this leader has issued. Each grant is used only once.
     grants_given: u32,
     /// Time after its last acknowledged heartbeat during which a runner counts as present.
     pub fresh: Duration,
@@ -116,7 +115,7 @@ impl Fleet {
         }
     }
 
-    /// Stops giving tasks to the node, or starts again if `drained` is false.
+    /// Stops assigning tasks to the node, or resumes if `drained` is false.
     pub fn set_drained(&mut self, node: &NodeId, drained: bool, now: Instant) {
         if drained {
             self.drained.insert(node.clone());
@@ -150,7 +149,7 @@ impl Fleet {
         }
     }
 
-    /// Stops counting an attempt that has ended. Returns true if the quota of its kind limits the number of running tasks.
+    /// Stops counting a finished attempt. Returns true if the quota of its kind limits the number of running tasks.
     pub fn ended(&mut self, kind: &str, spread: Option<&str>, node: &NodeId) -> bool {
         let mut limited = false;
         if let Some(kind) = self.kinds.get_mut(kind) {
@@ -207,20 +206,18 @@ impl Fleet {
         self.knows_members(now) && std::mem::take(&mut self.gone_due)
     }
 
-    /// Returns true once this leader has had time to learn of all members. Before that, a missing node does not count as lost.
+    /// Returns true once this leader has had time to discover all members. Before that, a missing node does not count as lost.
     pub fn knows_members(&self, now: Instant) -> bool {
         now >= self.gone_from
     }
 
-    /// Returns a new grant. A grant is the number with which a runner recognizes calls that are meant for it.
     fn new_grant(&mut self) -> Grant {
         self.grants_given += 1;
         Grant::new(self.epoch, self.grants_given)
     }
 
-    /// Updates a runner from its heartbeat; its attempts occupy `used` slots. Returns the number (grant) that calls to the runner
-    /// have to carry. Returns `None` if the heartbeat must be ignored, because another daemon with the same node name is a member
-    /// and alive.
+    /// Updates a runner from its heartbeat; its attempts occupy `used` slots. Returns the grant that calls to the runner must
+    /// carry, or `None` if the heartbeat must be ignored because another live daemon with the same node name is a member.
     pub fn record_heartbeat(&mut self, now: Instant, beat: &Heartbeat, used: u32) -> Option<Grant> {
         let Heartbeat { node, address, incarnation, ended_incarnations: ended, grant: held, .. } = beat;
         let incarnation = *incarnation;
@@ -268,14 +265,13 @@ impl Fleet {
         });
     }
 
-    /// Gives no task to this incarnation of the node any more, because it has announced its shutdown. Heartbeats that it had sent
-    /// before may still arrive, and change nothing about that.
+    /// Stops assigning tasks to this incarnation of the node, because it has announced its shutdown. Earlier heartbeats that
+    /// arrive late do not undo this.
     pub fn part(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant) {
         self.change(node, now, |runner| runner.parted = Some(incarnation));
     }
 
-    /// Replaces the grant of an incarnation that was abandoned, so that its runner rejects attempts that are still on the way to
-    /// it.
+    /// Replaces the grant of an abandoned incarnation, so that its runner rejects starts that are still in flight.
     pub fn revoke(&mut self, node: &NodeId, incarnation: Incarnation, now: Instant) {
         let grant = self.new_grant();
         self.change(node, now, |runner| {
@@ -286,7 +282,7 @@ impl Fleet {
         });
     }
 
-    /// Gives no task to the node until the given time.
+    /// Assigns no tasks to the node until the given time.
     pub fn hold(&mut self, node: &NodeId, until: Instant, now: Instant) {
         self.change(node, now, |runner| runner.hold_until = Some(until));
     }
@@ -300,7 +296,7 @@ impl Fleet {
         });
     }
 
-    /// Frees the slots of an ended attempt, and drops queries about it that have yet to be sent to its runner.
+    /// Frees the slots of a finished attempt, and drops unsent queries about it.
     pub fn free_slots(
         &mut self,
         attempt: AttemptId,
@@ -317,8 +313,8 @@ impl Fleet {
         });
     }
 
-    /// Removes nodes that have left the cluster, are silent and have no calls in flight. `is_busy` tells whether a node still has
-    /// attempts, which prevents this.
+    /// Removes nodes that have left the cluster, send no heartbeats and have no calls in flight. A node is retained while
+    /// `is_busy` returns true, which means that it still has attempts.
     pub fn remove_idle(&mut self, now: Instant, is_busy: impl Fn(&NodeId) -> bool) {
         let idle = self.iter().filter(|(node, runner)| {
             runner.member.is_none()
@@ -371,7 +367,7 @@ impl Fleet {
         Some(result)
     }
 
-    /// Updates what a node offers: its labels, slots, kinds of tasks, users and capabilities.
+    /// Updates a node's labels, slots, task kinds, users and capabilities.
     pub fn offer(&mut self, node: &NodeId, now: Instant, capacity: Capacity) {
         let Some(runner) = self.list.get_mut(node) else { return };
         let known = &runner.capacity;
@@ -415,7 +411,7 @@ impl Fleet {
         }
     }
 
-    /// Has the node delete an attempt's output. The node learns this from the response to its next heartbeat.
+    /// Schedules the deletion of an attempt's output. The node receives the request in the response to its next heartbeat.
     pub fn purge_output(&mut self, node: &NodeId, attempt: AttemptId) {
         let Some(runner) = self.list.get_mut(node) else { return };
         if runner.forgotten.len() >= PURGED_MAX {
@@ -437,8 +433,7 @@ impl Fleet {
         self.uncarry(node, runner.labels);
     }
 
-    /// Updates the nodes that start or stop taking work merely because time passes, for example because a runner has fallen
-    /// silent.
+    /// Updates the nodes that start or stop accepting work because a hold or a heartbeat has expired.
     pub fn tick(&mut self, now: Instant) {
         let due: Vec<NodeId> =
             self.turns.iter().take_while(|(at, _)| *at <= now).map(|(_, node)| node.clone()).collect();

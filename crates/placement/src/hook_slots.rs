@@ -140,7 +140,7 @@ impl HookSlots {
         *self.counts.entry(command).or_default() += 1;
     }
 
-    /// Records the end of an attempt. Returns true if it belonged to a hook.
+    /// Records that an attempt has finished. Returns true if it belonged to a hook.
     pub fn ended(&mut self, attempt: AttemptId, node: &NodeId) -> bool {
         let Some(hooks) = self.running.get_mut(node) else { return false };
         let Some(command) = hooks.remove(&attempt) else { return false };

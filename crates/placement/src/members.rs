@@ -9,7 +9,7 @@ use proto::{Incarnation, NodeId};
 pub struct MemberInfo {
     /// Name of the node.
     pub node: NodeId,
-    /// Address under which the other nodes call this node.
+    /// Address at which the other nodes call this node.
     pub address: String,
     /// Identity of the node's running daemon, which changes with every restart.
     pub incarnation: Incarnation,

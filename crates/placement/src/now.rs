@@ -1,4 +1,4 @@
-//! The current time, as decisions receive it.
+//! The current time, as an input to decisions.
 
 use clock::Instant;
 

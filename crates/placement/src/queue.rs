@@ -1,17 +1,17 @@
 //! Tasks that wait for a slot, in the order in which they should get one.
 //!
-//! Tasks with the same need (kind, labels, slots) form a *class*, and a pass examines only the first task of each. That check ends in
-//! one of three ways:
+//! Tasks with the same requirements (kind, labels, slots) form a *class*, and a pass examines only the first task of each. That
+//! check has one of three results:
 //!
 //! - The task starts.
-//! - No node has room for it. The class is *parked* with all its tasks until a node has room that it could use; or, if no node
-//!   could ever run it, until a node offers something new.
-//! - One of its locks or limits is used up. The task moves to the *lane* of its class for tasks that need the same key. The lane
-//!   waits until a place under that key is given back.
+//! - No node has room for it. The class is *parked* with all its tasks until a suitable node has room or, if no node could ever
+//!   run it, until a node's capabilities change.
+//! - One of its locks or limits is exhausted. The task moves to its class's *lane* for tasks that need the same key. The lane
+//!   waits until that key is released.
 //!
-//! A pass therefore costs as many checks as there are assignments and changes, however many tasks wait. A node or limit that may have
-//! room again has its own entry in the order, at the place of the first task that waits for it. Tasks then come back one by one, in
-//! their order, and only while there is room.
+//! A pass therefore costs one check per assignment or change, however many tasks wait. A node or limit that may have room again
+//! has its own entry in the order, at the position of the first task that waits for it. Tasks are then reexamined one by one, in
+//! order, and only while there is room.
 //!
 //! Tasks with a fairness key, and worker tasks, do not have positions of their own in a lane: see [`flows`].
 
@@ -33,7 +33,7 @@ use self::parked::ParkedClasses;
 pub(crate) use self::need::{ANY, Label, Need, Place, worker_label};
 pub(crate) use self::parked::Parked;
 
-/// Number of a class, which is a group of waiting tasks with the same node requirements. Numbers are never reused.
+/// The ID of a class, which is a group of waiting tasks with the same node requirements. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClassId(u64);
 
@@ -44,8 +44,7 @@ struct LaneId(u64);
 #[derive(Debug)]
 struct Class {
     need: Arc<Need>,
-    /// The tasks of the class in groups, which are called lanes. All tasks of a lane need the locks and limits under which it is
-    /// filed.
+    /// The lanes of the class, by the locks and limits that all tasks of the lane need.
     lanes: BTreeMap<Vec<Limit>, LaneId>,
     /// Lanes that do not wait for a lock or limit, by the position of their first task.
     ready: BTreeMap<Place, LaneId>,
@@ -57,10 +56,10 @@ struct Class {
 /// The event after which a class of tasks is examined again.
 #[derive(Debug)]
 enum ClassState {
-    /// Nothing: the next round of assignments examines the first task of the class.
+    /// The next round of assignments examines the first task of the class.
     Due,
     Parked(Parked),
-    /// A node keeps its free slots for the first task of the class, which needs several. The next round examines the task again.
+    /// A node is reserved for the first task of the class, which needs several slots. The next round examines the task again.
     Gathering,
 }
 
@@ -70,17 +69,17 @@ impl Class {
     }
 }
 
-/// Group of waiting tasks with the same node requirements, which also share locks or limits that were used up before.
+/// A group of waiting tasks of one class that share locks or limits which were exhausted earlier.
 #[derive(Debug)]
 struct Lane {
     class: ClassId,
-    /// Locks and limits that all tasks of the lane need, sorted. Single tasks may need more.
+    /// Locks and limits that all tasks of the lane need, sorted. Individual tasks may need more.
     keys: Vec<Limit>,
     tasks: BTreeSet<Place>,
     waits_for: Option<Limit>,
 }
 
-/// Groups of tasks (lanes) that wait for the same lock or limit.
+/// The lanes that wait for the same lock or limit.
 #[derive(Debug, Default)]
 struct Waiting {
     /// The waiting lanes, by the position of their first task.
@@ -90,7 +89,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Returns the position of the first task that waits for this limit. None if the limit is still used up or no task waits.
+    /// Returns the position of the first task that waits for this limit, or `None` if it is still exhausted or no task waits.
     fn turn(&self) -> Option<Place> {
         self.lanes.first_key_value().map(|(place, _)| *place).filter(|_| self.roomy)
     }
@@ -107,8 +106,8 @@ enum Turn {
 /// The next step in a round of assignments.
 #[derive(Debug)]
 pub enum Next {
-    /// Try to [`start`](Queue::start) the first task of a class. If it cannot start, tell the queue why with [`park`](Queue::park),
-    /// [`gather`](Queue::gather), [`hold`](Queue::hold) or [`set_aside`](Queue::set_aside).
+    /// Try to [`start`](Queue::start) the first task of a class. If it cannot start, record the reason with
+    /// [`park`](Queue::park), [`gather`](Queue::gather), [`hold`](Queue::hold) or [`set_aside`](Queue::set_aside).
     Task(Head),
     /// A limit may have room again, so call [`admit`](Queue::admit) for it.
     Limit(Limit),
@@ -136,8 +135,8 @@ pub struct Queue {
     lanes: BTreeMap<LaneId, Lane>,
     classes: BTreeMap<ClassId, Class>,
     by_need: BTreeMap<Arc<Need>, ClassId>,
-    /// Everything that the next round of assignments has to examine, in order. Limits and nodes that may have room again are placed
-    /// at the position of the first task that waits for them.
+    /// The entries that the next round of assignments examines, in order. Limits and nodes that may have room again are at the
+    /// position of the first task that waits for them.
     order: BTreeSet<(Place, Turn)>,
     limits: BTreeMap<Limit, Waiting>,
     parked: ParkedClasses,
@@ -195,18 +194,17 @@ impl Queue {
         self.stand(class, ClassState::Parked(parked));
     }
 
-    /// Sets a class of tasks aside while a node keeps its free slots for it. [`due`](Self::due) brings the class back.
+    /// Sets a class of tasks aside while a node is reserved for it. [`due`](Self::due) reactivates the class.
     pub fn gather(&mut self, class: ClassId) {
         self.stand(class, ClassState::Gathering);
     }
 
-    /// Makes the next steps examine a class of tasks again.
+    /// Schedules a class of tasks to be examined again.
     pub fn due(&mut self, class: ClassId) {
         self.stand(class, ClassState::Due);
     }
 
-    /// Makes the task at `place` wait until the lock or limit is free again, together with all other tasks in its group (lane),
-    /// which need it as well.
+    /// Blocks the task at `place`, and all other tasks in its lane, until the lock or limit is free again.
     pub fn hold(&mut self, place: Place, limit: Limit) {
         let Some((_, id)) = self.tasks.get(&place) else { return };
         let id = *id;
@@ -220,8 +218,8 @@ impl Queue {
         });
     }
 
-    /// Makes the task at `place` wait until the lock or limit is free again. For that, it moves to the group (lane) of the tasks
-    /// that need the same locks and limits.
+    /// Blocks the task at `place` until the lock or limit is free again, by moving it to the lane of the tasks that need the same
+    /// locks and limits.
     pub fn set_aside(&mut self, place: Place, limit: Limit) {
         let Some((task, from)) = self.tasks.get(&place).copied() else { return };
         let Some(lane) = self.lanes.get(&from) else { return };
@@ -240,7 +238,7 @@ impl Queue {
         self.hold(place, limit);
     }
 
-    /// Makes the next steps examine tasks that wait for the lock or limit `key`, because it may be free again. Returns true if
+    /// Schedules the tasks that wait for the lock or limit `key` to be examined again, because it may be free. Returns true if
     /// there are such tasks.
     pub fn release(&mut self, key: &str) -> bool {
         let limit = |max| Limit { key: key.to_owned(), max };
@@ -253,7 +251,7 @@ impl Queue {
         any
     }
 
-    /// Brings back the first group of tasks that waits for this lock or limit, because it may be free again.
+    /// Reactivates the first lane that waits for this lock or limit, because it may be free again.
     pub fn admit(&mut self, limit: Limit) {
         let mut first = None;
         self.change_waiting(limit, |waiting| first = waiting.lanes.pop_first());
@@ -266,8 +264,7 @@ impl Queue {
         }
     }
 
-    /// Makes the next steps offer a node with room to the tasks that wait for one. `from` is the position in the queue to start
-    /// at.
+    /// Schedules a node with room to be offered to the parked classes, starting at the queue position `from`.
     pub fn open(&mut self, node: &NodeId, labels: &[Label], from: Bound<Place>) {
         self.close(node);
         if let Some((place, _)) = self.parked.next(labels, from) {
@@ -276,8 +273,8 @@ impl Queue {
         }
     }
 
-    /// Offers a node to the next class of tasks that waits for room. If the class can use the node, its first task is examined
-    /// again. After that, it is the turn of the class behind it.
+    /// Offers a node to the next parked class. If the class can use the node, its first task is examined again. The node then
+    /// moves on to the following class.
     pub fn offer(&mut self, node: &NodeId, labels: &[Label], can_use: impl FnOnce(&Need) -> bool) {
         let Some(turn) = self.nodes.get(node) else { return };
         let Some((place, class)) = self.parked.next(labels, Included(*turn)) else { return self.close(node) };
@@ -287,14 +284,14 @@ impl Queue {
         self.open(node, labels, Excluded(place));
     }
 
-    /// Stops offering a node, because it has no room any more.
+    /// Stops offering a node, because it is full.
     pub fn close(&mut self, node: &NodeId) {
         if let Some(place) = self.nodes.remove(node) {
             self.order.remove(&(place, Turn::Node(node.clone())));
         }
     }
 
-    /// Queues tasks again that no node could run, after a node with these labels has changed what it offers. `suits` returns
+    /// Requeues tasks that no node could run, after the capabilities of a node with these labels have changed. `suits` returns
     /// whether the node can run a task.
     pub fn reconsider(&mut self, labels: &[Label], suits: impl Fn(&Need) -> bool) {
         let suited = |id: &ClassId| self.classes.get(id).is_some_and(|class| suits(&class.need));
@@ -359,8 +356,7 @@ impl Queue {
         id
     }
 
-    /// Returns the group (lane) for tasks of a class that need these locks and limits. If the group is new, the caller has to add
-    /// a task to it.
+    /// Returns the lane for tasks of a class that need these locks and limits. The caller must add a task to a new lane.
     fn lane(&mut self, class: ClassId, keys: Vec<Limit>) -> LaneId {
         let new = LaneId(self.new_id());
         let Some(lanes) = self.classes.get_mut(&class).map(|class| &mut class.lanes) else { return new };
@@ -389,8 +385,7 @@ impl Queue {
         self.lanes.remove(&id);
     }
 
-    /// Changes the tasks of a lane, which is a group of tasks that share locks or limits. If another task is the first one
-    /// afterwards, the lane's position is updated.
+    /// Changes the tasks of a lane, and updates the lane's position if its first task has changed.
     fn change_lane(&mut self, id: LaneId, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         let before = lane.tasks.first().copied();
@@ -410,7 +405,7 @@ impl Queue {
         }
     }
 
-    /// Changes which tasks of a class wait for no lock or limit, and updates the position of the class. If a new task comes
+    /// Changes which lanes of a class wait for no lock or limit, and updates the position of the class. If a new task comes
     /// first, it is examined even if the class had been set aside.
     fn change_ready(&mut self, id: ClassId, change: impl FnOnce(&mut BTreeMap<Place, LaneId>)) {
         self.unlist(id);

@@ -4,7 +4,7 @@ use coord::log::BodyRef;
 use proto::runner::{Inventory, Presence, Refusal, Start, StartReply};
 use proto::{AttemptId, Grant, Incarnation, NodeId};
 
-/// Attempts that one call asks a runner to start.
+/// The attempts of one start request to a runner.
 #[derive(Debug)]
 pub struct Batch {
     /// The runner's node.
@@ -15,7 +15,7 @@ pub struct Batch {
     pub incarnation: Incarnation,
     /// The grant that the runner must still hold.
     pub grant: Grant,
-    /// The attempts to start. If a payload is stored separately because of its size, its place is given as well.
+    /// The attempts to start, each with the location of its payload if that is stored separately because of its size.
     pub starts: Vec<(Start, Option<BodyRef>)>,
 }
 
@@ -54,6 +54,6 @@ pub struct Query {
 pub struct QueryResponse {
     /// The status of each queried attempt.
     pub presences: Vec<(AttemptId, Presence)>,
-    /// List of everything that the runner runs. It was made after `presences`.
+    /// All attempts that the runner has. The list is taken after `presences`.
     pub inventory: Inventory,
 }

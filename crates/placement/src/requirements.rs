@@ -1,15 +1,14 @@
-//! Users and capabilities that commands request, among them the files of secrets. Nodes offer them like labels: the leader copies
-//! them from the payload into the spec, and places the task on a node that offers them. If no node of the cluster does, the task
-//! fails soon after its submission.
+//! Users and capabilities that commands require, including secret files. Nodes advertise them like labels: the leader copies them
+//! from the payload into the spec, and places the task on a node that has them. If no node of the cluster does, the task fails
+//! soon after its submission.
 //!
-//! A node that is away for a while still belongs to the cluster, so the log retains what nodes have offered.
+//! A temporarily absent node still belongs to the cluster, so the log retains what nodes have advertised.
 
 use proto::placing::Placing;
 use proto::task::TaskSpec;
 use task_spec::Requirements;
 
-/// Copies the user and the capabilities that a command requests from its payload to the task's rules, where the choice of a node
-/// finds them.
+/// Copies the user and the capabilities that a command requires from its payload to the task's rules, where placement reads them.
 pub fn extract_requirements(spec: &mut TaskSpec) {
     let required = Requirements::of(spec);
     if required == written(spec) {
@@ -68,7 +67,7 @@ mod tests {
             extract_requirements(&mut spec);
             assert_eq!(user_named(&spec), user, "{payload}");
             assert_eq!(spec.rules().placing.is_some(), user.is_some(), "nothing else is asked for");
-            // What a client has written there does not count.
+            // A user that the client has set in the rules is overwritten.
             let placing = Placing { user: Some("root".to_owned()), slots: 2, ..Placing::default() };
             spec.rules.get_or_insert_default().placing = Some(Box::new(placing));
             extract_requirements(&mut spec);

@@ -17,26 +17,26 @@ pub enum Timer {
     Overdue(AttemptId),
     /// The run has exceeded its timeout.
     RunTimeout(TaskId),
-    /// The deadline of a drain has come, so attempts that still run on the node are terminated. The number is the key of the node's
-    /// record.
+    /// The deadline of a drain has passed, so attempts that still run on the node are terminated. The number is the key of the
+    /// node's record.
     Drained(u128),
 }
 
-/// An event for the waiting task `to`: the task `of`, on which it depends, has ended.
+/// An event for the waiting task `to`: its dependency `of` has finished.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion {
     /// The waiting task.
     pub to: TaskId,
-    /// The task that has ended.
+    /// The finished task.
     pub of: TaskId,
-    /// Final state of the task that has ended; none if that task has been purged.
+    /// Final state of the finished task; `None` if it has been purged.
     pub end: Option<TaskState>,
 }
 
-/// Everything that tasks can wait for besides a free slot, and all timers.
+/// All conditions other than a free slot that tasks can wait for, and all timers.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// Times at which the pauses of scheduled and retrying tasks end.
+    /// Times at which the delays of scheduled and retrying tasks expire.
     delayed: BTreeMap<TaskId, Instant>,
     /// Times at which waiting tasks reach their queue timeouts.
     queue_deadlines: BTreeMap<TaskId, Instant>,
@@ -44,7 +44,7 @@ pub struct Waiting {
     unplaceable: BTreeMap<TaskId, Instant>,
     /// For each task on which others depend, the tasks that wait for it.
     dependents: BTreeMap<TaskId, BTreeSet<TaskId>>,
-    /// Ends of tasks that have yet to be passed on to the tasks that wait for them.
+    /// Completions that have yet to be delivered to the dependent tasks.
     completions: VecDeque<Completion>,
     /// For each lock or limit, the attempts that hold it.
     holders: BTreeMap<String, BTreeSet<AttemptId>>,
@@ -60,7 +60,7 @@ impl Waiting {
         self.timers.insert((at, Timer::Due(task)));
     }
 
-    /// Ends the pause of a task early. Returns false if the task was not in a pause.
+    /// Cancels the delay of a task. Returns false if the task was not delayed.
     pub fn end_delay(&mut self, task: TaskId) -> bool {
         let Some(at) = self.delayed.remove(&task) else { return false };
         self.timers.remove(&(at, Timer::Due(task)));
@@ -101,7 +101,7 @@ impl Waiting {
         due
     }
 
-    /// Makes the task `dependent` wait for the end of `task`.
+    /// Makes the task `dependent` wait until `task` has finished.
     pub fn add_dependent(&mut self, task: TaskId, dependent: TaskId) {
         self.dependents.entry(task).or_default().insert(dependent);
     }
@@ -116,7 +116,7 @@ impl Waiting {
         }
     }
 
-    /// Queues the event that a task has ended for all tasks that wait for it.
+    /// Queues a completion for each dependent of a finished task.
     pub fn completed(&mut self, of: TaskId, end: TaskState) {
         let dependents = self.dependents.remove(&of).unwrap_or_default();
         self.completions.extend(dependents.into_iter().map(|to| Completion { to, of, end: Some(end) }));
@@ -179,12 +179,12 @@ impl Waiting {
         self.timers.remove(&(at, timer));
     }
 
-    /// Returns true if the time of at least one timer has come.
+    /// Returns true if at least one timer has expired.
     pub fn is_due(&self, now: Instant) -> bool {
         self.timers.first().is_some_and(|(at, _)| *at <= now)
     }
 
-    /// Removes and returns the next timer whose time has come.
+    /// Removes and returns the next expired timer.
     pub fn next_due(&mut self, now: Instant) -> Option<Timer> {
         if !self.is_due(now) {
             return None;

@@ -10,19 +10,19 @@ use proto::{AttemptId, Incarnation, NodeId};
 use super::Fleet;
 use crate::requests::{Batch, Query};
 
-/// Upper bound on the number of calls in flight that ask the same runner to start attempts.
+/// Maximum number of start requests in flight to one runner.
 const CALLS_MAX: u32 = 2;
 
-/// Number of attempts about which one call may ask a runner.
+/// Maximum number of attempts in one query.
 const QUERY_ATTEMPTS_MAX: usize = 1_024;
 
-/// Minimum time between two calls that ask the same runner about attempts.
+/// Minimum time between two queries to the same runner.
 const QUERY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Number of attempts whose output one response to a heartbeat may tell the runner to delete.
+/// Maximum number of output deletions in one heartbeat response.
 const PURGED_PER_RESPONSE_MAX: usize = 1_024;
 
-/// The effect of a call's result on further calls that ask the same runner to start attempts.
+/// The effect of a start request's result on further requests to the same runner.
 #[derive(Debug, Default)]
 pub struct CallEnd {
     /// Time for which no further attempt is sent to the runner; none if there is no reason to wait.
@@ -66,7 +66,7 @@ impl Fleet {
         self.list.get_mut(node)?.outbox.pop_front()
     }
 
-    /// Begins a call that asks the node's runner to start attempts, and returns what to send. None if the node is not known.
+    /// Begins a start request to the node's runner and returns the batch to send, or `None` if the node is unknown.
     pub fn begin_call(
         &mut self,
         node: &NodeId,
@@ -85,7 +85,7 @@ impl Fleet {
         })
     }
 
-    /// Completes a call that asked the node's runner to start attempts, with or without a response.
+    /// Completes a start request to the node's runner, with or without a response.
     pub fn end_call(&mut self, node: &NodeId, end: CallEnd, now: Instant) {
         self.change(node, now, |runner| {
             runner.calls = runner.calls.saturating_sub(1);
@@ -154,7 +154,7 @@ impl Fleet {
         self.query_due.insert(node.clone());
     }
 
-    /// Has the node's runner queried again for everything that it runs, if the node is a member of the cluster.
+    /// Schedules another query for the runner's inventory, if the node is a member of the cluster.
     pub fn request_inventory(&mut self, node: &NodeId, now: Instant) {
         self.change(node, now, |runner| runner.inventory_due |= runner.member.is_some());
     }

@@ -1,4 +1,4 @@
-//! A node's runner, as the leader sees it.
+//! The leader's view of a node's runner.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,26 +13,26 @@ use super::revocation::Revocation;
 use super::workers::Seat;
 use crate::queue::{Label, Need};
 
-/// A node's runner, which is the part of its daemon that runs tasks, as the leader knows it.
+/// The leader's view of a node's runner, which is the part of its daemon that runs tasks.
 #[derive(Debug, Default)]
 pub struct Runner {
     /// The availability of a worker; `None` for a node.
     pub(super) seat: Option<Seat>,
-    /// Address under which the runner can be called, according to its last heartbeat.
+    /// The runner's address, according to its last heartbeat.
     pub address: String,
     /// Incarnation of the node that is a member of the cluster according to ZooKeeper. An incarnation is one run of the node's
     /// daemon.
     pub member: Option<Incarnation>,
     /// Incarnation of the node that sends heartbeats. It can differ from `member` for a short time after a restart.
     pub incarnation: Option<Incarnation>,
-    /// Incarnation of the node that has announced its shutdown, so that it starts no attempt any more.
+    /// Incarnation of the node that has announced its shutdown and starts no further attempts.
     pub(super) parted: Option<Incarnation>,
     /// The runner's capacity, such as labels, kinds of tasks and slots. It is changed only by
     /// [`Fleet::offer`](super::Fleet::offer), which updates the indices as well.
     pub capacity: Capacity,
     /// The runner's labels, sorted, with [`ANY`](crate::queue::ANY) in front.
     pub(super) labels: Vec<Label>,
-    /// Number with which the runner recognizes calls that are meant for it. It changes whenever the runner is abandoned as lost.
+    /// The grant that calls to the runner must carry. It changes whenever the runner is abandoned as lost.
     pub grant: Grant,
     /// True once the runner has confirmed `grant` in a heartbeat. Before that, it rejects starts.
     pub holds_grant: bool,
@@ -52,11 +52,11 @@ pub struct Runner {
     pub hook_slots_used: u32,
     /// Attempts that have yet to be sent to the runner, in this order.
     pub outbox: VecDeque<AttemptId>,
-    /// Number of calls in flight that ask the runner to start attempts.
+    /// Number of start requests in flight.
     pub calls: u32,
     /// Attempts about which the runner has to be queried. The value is true if the runner has to terminate the attempt.
     pub(crate) query: BTreeMap<AttemptId, bool>,
-    /// True if the runner has to be queried for everything that it runs.
+    /// True if a query for the runner's inventory is due.
     pub(crate) inventory_due: bool,
     /// True while the runner has yet to respond to a query.
     pub(crate) is_querying: bool,
@@ -64,9 +64,9 @@ pub struct Runner {
     pub(crate) query_at: Instant,
     /// Attempts whose output the node has yet to delete, because their tasks have been purged.
     pub(crate) forgotten: VecDeque<AttemptId>,
-    /// Number of free slots under which the runner is found in the index of free nodes. None if it is not in this index.
+    /// The runner's key in the index of free nodes: its number of free slots. `None` if it is not in the index.
     pub(super) listed: Option<u32>,
-    /// Time at which the runner starts or stops taking work merely because time passes.
+    /// Time at which the runner starts or stops accepting work because a hold or a heartbeat expires.
     pub(super) turns_at: Option<Instant>,
 }
 
@@ -125,7 +125,7 @@ impl Runner {
         self.capacity.slots.saturating_sub(self.used.saturating_sub(self.hook_slots_used))
     }
 
-    /// Returns the number of slots that new tasks can get now. It is zero if the runner takes no work.
+    /// Returns the number of slots that are available to new tasks; zero if the runner accepts no work.
     pub fn room(&self) -> u32 {
         self.listed.unwrap_or(0)
     }

@@ -17,13 +17,13 @@ impl Fleet {
         !self.free.is_empty()
     }
 
-    /// Returns true if a node has gained room since tasks were last assigned.
+    /// Returns true if a node has gained capacity since tasks were last assigned.
     #[inline]
     pub fn has_opened(&self) -> bool {
         !self.opened.is_empty()
     }
 
-    /// Returns the nodes that have gained room since the last call.
+    /// Returns the nodes that have gained capacity since the last call.
     pub fn take_opened(&mut self) -> BTreeSet<NodeId> {
         take(&mut self.opened)
     }
@@ -39,7 +39,7 @@ impl Fleet {
         take(&mut self.reserved)
     }
 
-    /// Returns true if a node keeps its free slots for a task that needs several.
+    /// Returns true if any node is reserved for a multi-slot task.
     #[inline]
     pub fn is_gathering(&self) -> bool {
         !self.reserved.is_empty()
@@ -54,19 +54,19 @@ impl Fleet {
             && self.kinds.get(&need.kind).is_none_or(|kind| kind.has_room_on(node))
     }
 
-    /// Returns true if the node could keep its free slots for this task until there are enough.
+    /// Returns true if the node could be reserved for this task until enough slots are free.
     fn may_gather(&self, node: &NodeId, need: &Need) -> bool {
         need.slots > 1
             && self.list.get(node).is_some_and(|runner| runner.room() > 0 && runner.suits(need))
             && !self.reserved.contains_key(node)
     }
 
-    /// Returns true if the node has room for such a task, or could keep its free slots for it until there are enough.
+    /// Returns true if the node has room for such a task, or could be reserved for it until enough slots are free.
     pub fn can_use(&self, node: &NodeId, need: &Need) -> bool {
         self.has_place(node, need) || self.may_gather(node, need)
     }
 
-    /// Returns true if the node has a free slot and does not keep it for a task that needs several.
+    /// Returns true if the node has a free slot and is not reserved for a multi-slot task.
     pub fn is_open(&self, node: &NodeId) -> bool {
         self.list.get(node).is_some_and(|runner| runner.room() > 0) && !self.reserved.contains_key(node)
     }
@@ -83,16 +83,16 @@ impl Fleet {
         rarest.unwrap_or_else(|| carried(&ANY))
     }
 
-    /// Returns how to file tasks that no node has room for: under a label that they require, and by whether any node could ever
-    /// run them.
+    /// Returns the index key for tasks that no node has room for: a label that they require, and whether any node could ever run
+    /// them.
     pub fn parking(&self, need: &Need) -> Parked {
         let (label, nodes) = self.rarest(need);
         let suits = |node| self.list.get(node).is_some_and(|runner| runner.suits(need));
         Parked { label: label.clone(), possible: nodes.into_iter().flatten().any(suits) }
     }
 
-    /// Returns the node that suits a task best; none if no node has room. Without `preferences`, this is the node with the most free
-    /// slots. Otherwise, nodes that meet the task's wishes for spreading and for labels come first.
+    /// Returns the best node for a task, or `None` if no node has room. Without `preferences`, this is the node with the most
+    /// free slots. Otherwise, the task's spread key and preferred labels take precedence.
     pub fn best(&self, need: &Need, preferences: Option<&Placing>) -> Option<&NodeId> {
         let spread = preferences.and_then(|placing| self.spread.get(placing.spread.as_ref()?));
         let rank = |node: &&NodeId| {
@@ -106,7 +106,7 @@ impl Fleet {
         let has_place = |node: &&NodeId| self.has_place(node, need);
         let carriers = self.rarest(need).1;
         let few = carriers.map_or(0, BTreeSet::len);
-        // A scan of all carriers of the label is shorter than a search among all free nodes.
+        // Scanning all nodes with the label is cheaper than searching all free nodes.
         if few.saturating_mul(few) <= self.free.len() {
             return carriers.into_iter().flatten().filter(has_place).min_by_key(rank);
         }
@@ -121,7 +121,7 @@ impl Fleet {
         self.rarest(need).1.into_iter().flatten().filter(move |node| self.has_place(node, need))
     }
 
-    /// Returns the node with the most free slots that could keep them for a task that needs several.
+    /// Returns the node with the most free slots that could be reserved for a multi-slot task.
     pub fn nearest(&self, need: &Need) -> Option<&NodeId> {
         if need.slots <= 1 {
             return None;
@@ -129,9 +129,9 @@ impl Fleet {
         self.free.iter().map(|(_, node)| node).find(|node| self.may_gather(node, need))
     }
 
-    /// Makes a node keep its free slots for a task that needs more than the node has free. `place` is the task's position in the
-    /// queue. Without this, smaller tasks behind it would take every slot that becomes free. The reservation is renewed whenever
-    /// tasks are assigned.
+    /// Reserves a node for a task that needs more slots than the node has free. `place` is the task's queue position. Without
+    /// this, smaller tasks behind it would take every slot that becomes free. The reservation is renewed whenever tasks are
+    /// assigned.
     pub fn reserve(&mut self, node: &NodeId, place: Place, class: ClassId) {
         self.reserved.insert(node.clone(), (place, class));
     }

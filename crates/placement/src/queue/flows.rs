@@ -71,7 +71,7 @@ impl Queue {
         }
     }
 
-    /// Removes the task that [`next`](Self::next) returned at `turn`, because it starts.
+    /// Removes the task that `peek` returned at `turn`, because it starts.
     pub fn start(&mut self, turn: Place, now_ms: u64) -> Option<TaskId> {
         let Some((id, flow)) = self.flows.at_turn(turn) else { return self.remove(turn) };
         let (share, first) = (Arc::clone(&flow.share), *flow.tasks.first_key_value()?.0);

@@ -1,4 +1,4 @@
-//! A task's need of a node, and its place in the queue.
+//! A task's node requirements and its position in the queue.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use proto::task::TaskSpec;
 /// Key and value of a label.
 pub type Label = (String, String);
 
-/// Label that every node is treated as having. Tasks that require no label are filed under it.
+/// Label that every node implicitly has. Tasks that require no label are indexed under it.
 pub(crate) static ANY: Label = (String::new(), String::new());
 
 /// Returns the label that a worker is treated as having for each of its kinds. No real label has a control character.
@@ -59,10 +59,10 @@ impl Need {
     }
 }
 
-/// Position of a task in the queue. It depends on how long the task has waited, and each point of priority counts like a fixed
-/// time of waiting. Equal tasks are sorted by submission.
+/// Position of a task in the queue. It depends on how long the task has waited, and each point of priority counts as a fixed
+/// waiting time. Ties are broken by submission order.
 ///
-/// All tasks grow older at the same speed, so positions never change and the queue need not be sorted again.
+/// All tasks age at the same rate, so positions never change and the queue need not be sorted again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     rank: i64,
@@ -71,13 +71,12 @@ pub struct Place {
     order: u64,
 }
 
-/// Time that is used in place of the ageing time if waiting must not make up for a low priority, in milliseconds. No task ever
-/// waits that long.
+/// The aging time that is used if waiting must not compensate for a low priority, in milliseconds. No task ever waits that long.
 const NEVER_MS: i64 = 1 << 50;
 
 impl Place {
-    /// Returns the position of a task that has waited since `since_ms`, in milliseconds since 1970. `ageing` is the waiting time
-    /// that counts as much as one point of priority. With zero, no waiting time makes up for a lower priority.
+    /// Returns the position of a task that has waited since `since_ms`, in Unix milliseconds. `ageing` is the waiting time that
+    /// equals one point of priority. If it is zero, waiting never compensates for a lower priority.
     pub fn new(priority: i32, since_ms: u64, ageing: Duration, order: u64) -> Self {
         let point = i64::try_from(ageing.as_millis()).unwrap_or(NEVER_MS).min(NEVER_MS);
         let point = if point == 0 { NEVER_MS } else { point };

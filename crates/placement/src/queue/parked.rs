@@ -22,7 +22,7 @@ type ByLabel = BTreeMap<Label, BTreeMap<Place, ClassId>>;
 pub(super) struct ParkedClasses {
     /// Classes that a node could run once it has enough free slots.
     possible: ByLabel,
-    /// Classes that no node could run even if all of its slots were free. They wait until a node changes what it offers.
+    /// Classes that no node could run even if all of its slots were free. They wait until a node's capabilities change.
     impossible: ByLabel,
 }
 

@@ -1,4 +1,4 @@
-//! The queue alone: which task is next, and where the others wait.
+//! Unit tests of the queue: which task is next, and where the others wait.
 
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
@@ -114,7 +114,7 @@ fn room_on_a_node_brings_back_who_can_use_it_in_order_until_there_is_none() {
         }
         assert_eq!(queue.examined - before, 5, "the node three times, and two tasks");
     }
-    // A task that no node could run is examined when a node offers what was missing, and only then.
+    // A task that no node could run is examined only when a node gains the missing label.
     let labels = [ANY.clone(), ("disk".to_owned(), "7".to_owned())];
     queue.open(&node, &labels, Unbounded);
     assert!(matches!(queue.peek(), Some(Next::Node(_))));
@@ -155,7 +155,7 @@ fn who_waits_for_a_key_is_not_looked_at_until_it_is_given_back() {
     };
     assert_eq!(queue.heads(locked), [1, 2, 3, 4]);
     assert!(!queue.release("tape") && queue.release("disk"));
-    // One gets it, and the next one finds that it is locked again; the third one is not examined.
+    // The first task gets the lock, the second finds it locked again, and the third is not examined.
     let mut free = true;
     let heads = queue.heads(
         |queue, head| if std::mem::take(&mut free) { start(queue, head) } else { locked(queue, head) },
