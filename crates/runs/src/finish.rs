@@ -59,7 +59,7 @@ pub(crate) fn finish_run(engine: &mut Control<'_>, now: Now, id: TaskId, active:
         let was_requested =
             record.skips_cleanup && cleanup_failure.is_none_or(|it| !it.first_outcome().is_failure());
         if state == TaskState::Cancelled && !was_requested {
-            // Only failures are notified, and listed as needing attention.
+            // Only failures trigger notifications and are listed as needing attention.
             (state, note) = (TaskState::Failed, Some("the run had been cancelled".to_owned()));
         }
         note = Some(note.map_or_else(|| pending.clone(), |note| format!("{pending}; {note}")));

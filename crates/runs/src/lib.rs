@@ -69,7 +69,7 @@ pub struct Runs {
     due: BTreeSet<Position>,
     /// Runs that are advanced again at the next scan.
     postponed: BTreeSet<Position>,
-    /// Tasks of steps whose outcomes have not been passed on to their runs.
+    /// Finished step tasks whose outcomes have not been applied to their runs.
     ended: Vec<TaskId>,
     /// Queued runs, by the key of the lock that they wait for.
     parked: BTreeMap<String, BTreeSet<(Place, Position)>>,

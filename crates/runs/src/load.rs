@@ -161,7 +161,7 @@ pub(crate) fn find_step(run: &Run, id: TaskId, name: &str) -> Result<StepId, Api
     })
 }
 
-/// Returns the timeout of a whole run, in milliseconds. That of a task on all nodes applies to each node instead.
+/// Returns the timeout of a whole run, in milliseconds. The timeout of a task on all nodes applies to each node instead.
 pub(crate) fn timeout_ms(task: &Task, job: &Job) -> Option<u64> {
     let own = task.spec.run_timeout_ms.filter(|_| task.spec.rules().job.is_some());
     own.into_iter().chain(job.timeout_ms).min()

@@ -19,7 +19,7 @@ pub(crate) const UNAVAILABLE_MS: u64 = 30_000;
 /// Time after which a node that is not responding counts as lost, or as removed if the cluster has no record of it, in milliseconds.
 const MISSING_MS: u64 = 15_000;
 
-/// The beginning of the names of a run's entries that list nodes.
+/// The name prefix of a run's entries that list nodes.
 pub(crate) const NODES_PREFIX: &str = "nodes/";
 
 /// `Ok` if a node is responding, or the reason why it counts as lost.
@@ -59,7 +59,7 @@ impl Profile {
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
     profiles: BTreeMap<NodeId, Profile>,
-    /// The time at which this leader first missed each node that is not responding, in Unix milliseconds.
+    /// The time at which this leader first observed each unresponsive node, in Unix milliseconds.
     missing_since_ms: BTreeMap<NodeId, u64>,
     /// The nodes that the cluster listed as absent at the last scan.
     listed: BTreeSet<NodeId>,
@@ -77,7 +77,7 @@ impl Roster {
             .collect();
     }
 
-    /// Returns the time at which this leader first missed a node that is not responding, in Unix milliseconds.
+    /// Returns the time at which this leader first observed that a node is not responding, in Unix milliseconds.
     pub(crate) fn missing_since_ms(&self, node: &NodeId) -> Option<u64> {
         self.missing_since_ms.get(node).copied()
     }

@@ -20,7 +20,7 @@ use crate::steps::has_open_attempts;
 use crate::visits::{Visits, describe};
 use crate::{Active, Runs};
 
-/// The result of placing a run.
+/// The result of a run's placement.
 pub(crate) enum Placed {
     /// The run creates its steps in the next turn.
     Ready,

@@ -77,7 +77,7 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
     (next, !(failed.is_empty() && repeated.is_empty()))
 }
 
-/// The changes to a run that carry out the options of a [`Resume`].
+/// The changes to a run that implement the options of a [`Resume`].
 #[derive(Debug)]
 pub struct Resumption {
     id: TaskId,
@@ -220,7 +220,7 @@ fn replace_definition(
         // Tasks with the name of a new step belong to an earlier definition.
         valid_from.push(before.map_or(record.round + 1, |it| record.valid_from(it)));
         lists.push(before.and_then(|it| old_lists[it].clone()).filter(|_| jobs::outline(step).all_nodes));
-        // Without its cleanup, nothing would show that a setup has been undone.
+        // Without its cleanup, there would be no record that a setup has been undone.
         let has_lost_cleanup = old_setups.contains(&step.name) && !new_setups.contains(&step.name);
         if has_lost_cleanup
             || before

@@ -14,7 +14,8 @@ use crate::resume::next_record;
 use crate::visits::Visits;
 use crate::{Active, Position, Runs, workflows, workspaces};
 
-/// Number of tasks that all runs together create in one turn, and number of runs that it advances, so that other requests do not wait for long.
+/// Maximum number of tasks that all runs together create, and of runs that are advanced, in one turn. It bounds the delay of
+/// other requests.
 const WORK_MAX: usize = 1_000;
 
 /// Interval between checks of absent nodes, of boots, and of runs that could not create a task.

@@ -20,7 +20,7 @@ use crate::resume::next_record;
 use crate::visits::Visits;
 use crate::{Active, Position, Runs};
 
-/// Number of unfinished tasks of one run. It bounds the work of cancelling the run.
+/// Maximum number of unfinished tasks of one run. It bounds the work of canceling the run.
 const OPEN_MAX: usize = ITEMS_MAX;
 
 /// Time after which a run without unfinished tasks fails if it cannot create the next one.
@@ -46,7 +46,7 @@ struct Parent {
 }
 
 impl Runs {
-    /// Passes the outcomes that have been handed to the log on to their runs.
+    /// Applies the outcomes that have been handed to the log to their runs.
     pub(crate) fn apply_outcomes(&mut self, engine: &mut Control<'_>, now: Now) {
         for id in std::mem::take(&mut self.ended) {
             if engine.db().is_unwritten(id) {
@@ -289,7 +289,7 @@ pub(crate) fn create_task(engine: &mut Control<'_>, now: Now, spec: TaskSpec) ->
     id
 }
 
-/// Returns the room that is left in the log after the new task of a step. `is_idle` tells that its run has no unfinished task.
+/// Returns the space that is left in the log after the new task of a step. `is_idle` is true if its run has no unfinished task.
 fn admit(
     engine: &Engine,
     parent: &Parent,

@@ -1,4 +1,4 @@
-//! Jobs and runs as clients see them.
+//! Client views of jobs and runs.
 
 mod listing;
 
@@ -150,7 +150,7 @@ impl Runs {
 
 /// Explains an unfinished step within the explanation of its run.
 pub(crate) fn why_open_step(step: &Task, why_step: impl FnOnce(&Task) -> String) -> String {
-    // Neither the message of a failed attempt nor the queue keys are for every reader.
+    // Not every reader may see the message of a failed attempt or the queue keys.
     if step.state() == TaskState::Retrying || step.spec.rules().keys.is_some() {
         format!("task {} is {}", step.id(), step.state())
     } else {

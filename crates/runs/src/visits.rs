@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use task_engine::{Control, Engine};
 use task_store::{Owner, RunRecord};
 
-/// The beginning of the names of the entries with outcomes. The name of the node follows.
+/// The name prefix of the entries with outcomes. The name of the node follows.
 const VISIT_PREFIX: &str = "visit/";
 
 /// Number of nodes that a message names with their reasons.
@@ -119,7 +119,7 @@ impl Visits {
         (self.succeeded, self.outcomes.len() - self.succeeded, self.nodes.len())
     }
 
-    /// Returns the skipped nodes with their reasons, except for one that the run is processing after all.
+    /// Returns the skipped nodes with their reasons, except for one that the run is currently retrying.
     pub(crate) fn skipped(&self, record: &RunRecord) -> Vec<(&NodeId, &str)> {
         let others = self
             .outcomes

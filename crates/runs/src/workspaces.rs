@@ -1,4 +1,5 @@
-//! The leader's part of workspaces: what a command expects of its directory, and which directories a node has to retain.
+//! The leader's handling of workspaces: the state that a command expects in its directory, and the directories that a node must
+//! retain.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -65,7 +66,8 @@ impl Exits {
     }
 }
 
-/// Returns the last attempt of a task that has a matching end in the run's workspace. A node does not record cleanups.
+/// Returns the last attempt of a task that ran in the run's workspace and whose outcome `matches`. A node does not record
+/// cleanups.
 fn last_exit(run: &Run, task: &Task, matches: fn(&AttemptEnd) -> bool) -> Option<AttemptId> {
     let step = run.step_of(task.step_of()?).filter(|_| run.job().workspace_bytes.is_some())?;
     let is_command = run.is_bound(step) && task.spec.kind == "exec" && !task.is_for_worker();

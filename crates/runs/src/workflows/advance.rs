@@ -1,4 +1,4 @@
-//! Carries out the actions of workflows.
+//! Executes the actions of workflows.
 
 use proto::TaskId;
 use proto::progress::Progress;
@@ -35,7 +35,7 @@ struct Turn<'a> {
 }
 
 impl Runs {
-    /// Lets the workflows that wait for space or for a quota check again.
+    /// Rechecks the workflows that wait for space or for a quota.
     pub(crate) fn scan_workflows(&mut self, engine: &mut Control<'_>, now: Now) {
         let Workflows { growth, throttle, .. } = &mut self.workflows;
         growth.raise_limits(engine, now.at, throttle);

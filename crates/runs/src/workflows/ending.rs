@@ -34,8 +34,8 @@ pub(super) struct Conclusion {
     pub(super) retry_refusal: Option<String>,
 }
 
-/// Returns the ending of a workflow, if it has one. It can change only while a step or a decision is unfinished, so the selection
-/// of cleanups is stable.
+/// Returns the reason why a workflow creates no further steps, if any. It can change only while a step or a decision is
+/// unfinished, so the selection of cleanups is stable.
 pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     let failed = |message: String| {
         let mut error = TaskError::default();
@@ -137,7 +137,7 @@ fn cleanup_notes(pending: &[(&str, Option<&Task>)]) -> impl Iterator<Item = Stri
     named.chain((more > 0).then(|| format!("{more} more cleanups are pending")))
 }
 
-/// Returns the step whose failure has ended the workflow.
+/// Returns the step whose failure made the workflow fail.
 pub(super) fn failed_step<'a, 'b>(history: &'b History<'a>) -> Option<&'b Step<'a>> {
     let Continuation::Fail(_, Some(name)) = &history.decision.as_ref()?.then else { return None };
     history.step(name).filter(|step| step.outcome.is_some_and(|state| state != TaskState::Succeeded))
@@ -153,7 +153,7 @@ fn affected_steps<'a, 'b>(history: &'b History<'a>) -> impl Iterator<Item = &'b 
 }
 
 /// Begins the next round of a retried workflow. Once a cleanup has started, a round only completes the cleanups. Otherwise the
-/// steps that the ending has affected leave the history, so that the next decision adds them again.
+/// affected steps are removed from the history, so that the next decision adds them again.
 pub(crate) fn next_round(engine: &mut Control<'_>, id: TaskId) {
     let Some(history) = engine.db().get(id).and_then(|run| History::load(engine, run)) else { return };
     let last = history.record;

@@ -28,7 +28,7 @@ const HEADROOM_SHARE: u64 = 128;
 /// Multiple of the headroom that a workflow needs in order to begin. Any other task can start before that much is free.
 const HEADROOMS_TO_BEGIN: u64 = 2;
 
-/// Multiple of the headroom by which a limit can lag behind the size. Many signals at once must not stop an account for hours.
+/// Multiple of the headroom by which a limit can lag behind the size. A burst of signals must not block an account for hours.
 const HEADROOMS_OWED_MAX: u64 = 8;
 
 /// Smallest number of accounts among which one reserve is divided for [`Margins::small_bytes`].

@@ -10,7 +10,7 @@ use proto::workflow::{Decision, HISTORY_BYTES_MAX, Registration, Replay, Replaye
 use task_engine::Engine;
 use task_store::{Owner, Returned, RunRecord, Task};
 
-/// The beginning of the names of a workflow's entries that each contain the [`Registration`] of one decision.
+/// The name prefix of a workflow's entries that each contain the [`Registration`] of one decision.
 const REGISTERED: &str = "registered/";
 
 /// The name of a step's entry that contains its error, if a late success has replaced that.
@@ -42,7 +42,7 @@ impl Step<'_> {
     }
 }
 
-/// Everything that the log contains about one workflow.
+/// All state that the log contains about one workflow.
 #[derive(Debug)]
 pub(super) struct History<'a> {
     pub(super) run: &'a Task,

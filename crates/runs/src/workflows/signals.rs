@@ -9,7 +9,7 @@ use task_store::{Owner, Task};
 
 use crate::gates::{check_repetition, not_waiting, stored_signal};
 
-/// The beginning of the names of the entries.
+/// The name prefix of the signal entries.
 const PREFIX: &str = "signal/";
 
 /// Number of unconsumed signals that one workflow accepts even if the log is full.

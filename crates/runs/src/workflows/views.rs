@@ -1,4 +1,4 @@
-//! Workflows as clients see them.
+//! Client views of workflows.
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
@@ -18,7 +18,7 @@ use crate::Runs;
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
 
-/// The end of the progress of a workflow whose decision keeps failing.
+/// The suffix of the progress message of a workflow whose decision keeps failing.
 const SUSPENDED: &str = "; suspended";
 
 /// Number of dependencies in one view, which keeps it within a frame.
