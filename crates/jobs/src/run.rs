@@ -294,7 +294,7 @@ impl Run {
         changed.into_iter().for_each(|step| self.update(step));
     }
 
-    /// Finishes a step if nothing of it is left, and passes that on to its dependents.
+    /// Finishes a step if it has no remaining work, and propagates that to its dependents.
     fn update(&mut self, step: StepId) {
         let mut changed = vec![step];
         while let Some(id) = changed.pop() {
@@ -453,7 +453,7 @@ impl Run {
             .map(|(_, node)| node)
     }
 
-    /// Returns the state of a step. `is_stopped` tells that the run was cancelled or has timed out.
+    /// Returns the state of a step. `is_stopped` is true if the run was canceled or has timed out.
     pub fn state(&self, step: StepId, is_stopped: bool) -> StepState {
         let Step { phase, counts, tasks, .. } = &self.steps[step];
         let has_fault = || tasks.values().any(|(_, end)| end.is_some_and(TaskState::is_failure));
@@ -503,7 +503,7 @@ pub(crate) fn descendants(job: &Job, steps: impl IntoIterator<Item = StepId>) ->
     found
 }
 
-/// Returns the parts of a step that anyone who can run the job may see.
+/// Returns the parts of a step that are visible to any caller who can run the job.
 pub fn outline(step: &JobStep) -> StepOutline {
     StepOutline {
         name: step.name.clone(),

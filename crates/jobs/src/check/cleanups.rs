@@ -78,7 +78,7 @@ pub(super) fn complete(job: &mut Job) {
     }
 }
 
-/// Reports the cleanups that undo no valid step, or that could be kept from running.
+/// Reports the cleanups that undo no valid step, or that could be prevented from running.
 pub(super) fn check(job: &Job, report: &mut Report) {
     let mut undone = BTreeSet::new();
     let cleanups =

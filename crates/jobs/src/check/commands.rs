@@ -98,7 +98,8 @@ impl Call<'_> {
         left.is_some()
     }
 
-    /// Checks every reading of the arguments. Readings that reach the same position in the same state are continued only once.
+    /// Checks every interpretation of the arguments. Those that reach the same position in the same state are continued only
+    /// once.
     fn check_arguments(&self, arguments: &[Argument<'_>]) -> Checked {
         let seen = Seen { has_required_option: self.program.required.is_empty(), ..Seen::default() };
         let mut pending = vec![Reading { rest: arguments, seen, assumed: None }];
@@ -121,7 +122,7 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Reads one of `arguments`, and adds the readings that can follow to `pending`.
+    /// Reads one of `arguments`, and adds the interpretations that can follow to `pending`.
     fn advance<'a>(
         &self,
         arguments: &[Argument<'a>],
@@ -144,7 +145,7 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Checks an option, and adds the readings with and without a separate value to `pending`, as far as they are possible.
+    /// Checks an option, and adds the possible interpretations with and without a separate value to `pending`.
     fn check_option<'a>(
         &self,
         argument: &Argument<'a>,
@@ -256,7 +257,7 @@ impl Call<'_> {
             Role::Shell | Role::Interpreter | Role::Python if !operand.is_data => return Some(Ok(())),
             _ => {}
         }
-        // Only launchers count beyond the first operand. Equal states keep the number of readings small.
+        // Only launchers count beyond the first operand. Equal states keep the number of interpretations small.
         seen.operands = if matches!(role, Role::Launcher(_)) { seen.operands + 1 } else { 1 };
         None
     }
@@ -272,7 +273,7 @@ impl Call<'_> {
                 let command;
                 (command, arguments) = tail.split_at(end.unwrap_or(tail.len()));
                 check_nested(command, self.depth + 1, self.visits)?;
-                // A value of `;` would end the command, and a later value could then be an option of `find`.
+                // A value of `;` would terminate the command, and a later value could then be an option of `find`.
                 if let Some(option) = command.iter().find(|argument| argument.may_be_option) {
                     return self.reject_option(option);
                 }
@@ -328,7 +329,7 @@ fn may_have_separate_value(option: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns the rejected argument. In `line`, words in braces are placeholders, and `{dash}` can start with a hyphen.
+    /// Returns the rejected argument. In `line`, arguments in braces are placeholders, and `{dash}` can start with a hyphen.
     fn rejected(line: &str) -> Option<&str> {
         let words: Vec<_> = line.split(' ').collect();
         let arguments = words.iter().enumerate().map(|(index, &text)| Argument {

@@ -55,7 +55,7 @@ pub(super) struct Program {
     pub(super) evaluating: &'static str,
     /// If not empty, the program evaluates its arguments unless it has one of these options.
     pub(super) required: &'static str,
-    /// If not empty, the role applies only to the arguments after one of these words.
+    /// If not empty, the role applies only to the arguments after one of these subcommands.
     pub(super) subcommands: &'static str,
     /// The subcommands that are followed by another subcommand.
     pub(super) groups: &'static str,

@@ -12,7 +12,7 @@ use crate::{Placeholder, json};
 const SHOWN_BYTES_MAX: usize = 64;
 
 impl Run {
-    /// Returns true if the outcome is a failure that the step allows. A cancellation is no failure.
+    /// Returns true if the outcome is a failure that the step allows. A cancellation is not a failure.
     pub fn allows(&self, step: StepId, outcome: Outcome) -> bool {
         if outcome.is_prevented && self.is_bound(step) {
             // The run has lost its node or its workspace.

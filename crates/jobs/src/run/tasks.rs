@@ -99,7 +99,7 @@ impl Run {
         }
         let rules = task.rules.get_or_insert_default();
         rules.fan_out = None;
-        // An allowed exit code is an answer, which a retry would not change.
+        // An allowed exit code is a valid result, which a retry would not change.
         rules.permanent_exit_codes.extend(step.allow_failure.iter().flat_map(|it| &it.exit_codes));
         let mut of = step_of(run, job, step.name.clone());
         (of.index, of.node, of.round) = (index, node, round);

@@ -16,7 +16,7 @@ fn command(name: &str) -> JobStep {
     JobStep::new(name, TaskSpec::new("exec", br#"{"argv":["true"]}"#.to_vec()))
 }
 
-/// Runs a job to its end. Returns the names of the tasks in the order of their creation.
+/// Runs a job to completion. Returns the names of the tasks in the order of their creation.
 fn play(steps: Vec<JobStep>, failing: &[&str]) -> (Run, Vec<String>) {
     let (mut run, mut names) = (Run::new(Job { steps, ..Job::default() }, BTreeMap::new()), Vec::new());
     let own = TaskSpec::new("job", Vec::new());
