@@ -113,7 +113,7 @@ impl Schedules {
         *cursor
     }
 
-    /// Makes the backfills that could not create a run try again. Call this periodically.
+    /// Schedules a retry of the backfills that could not create a run. Call this periodically.
     pub fn retry_backfills(&mut self) {
         self.backfills.due.extend(self.backfills.postponed.keys());
     }
@@ -256,7 +256,7 @@ fn cancel(engine: &mut Control<'_>, now: Now, name: &ScheduleName) -> Result<boo
         following.take(PARALLEL_MAX as usize).filter(|tick| engine.db().get(task(*tick)).is_some());
     let active_ms: Vec<u64> = record.active_ms.iter().copied().chain(unrecorded).collect();
     for id in active_ms.iter().map(|tick| task(*tick)) {
-        // A second cancellation would declare the processes of a lost node gone.
+        // A second cancellation would declare that the processes on a lost node have exited.
         if engine.db().state_of(id).is_some_and(|state| !state.is_final() && state != TaskState::Cancelling) {
             engine.cancel(now, id)?;
         }

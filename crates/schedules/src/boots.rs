@@ -14,7 +14,7 @@ use task_store::{Owner, Schedule, boot_task};
 use crate::Schedules;
 use crate::ticks::{admit_tick, tick_spec};
 
-/// Number of boots that one scan handles, so that other requests do not wait for long.
+/// Maximum number of boots that one scan handles. It bounds the delay of other requests.
 const BOOTS_MAX: usize = 1_000;
 
 impl Schedules {

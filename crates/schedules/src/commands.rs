@@ -11,7 +11,7 @@ use crate::Schedules;
 use crate::boots::remove_boots;
 use crate::ticks::tick_spec;
 
-/// Number of milliseconds by which a schedule has to be ahead of the clock to be reported. Smaller differences between the clocks
+/// The lead over the clock beyond which a schedule is reported as ahead, in milliseconds. Smaller differences between the clocks
 /// of leaders are normal.
 const AHEAD_MS: u64 = 60_000;
 
@@ -36,8 +36,8 @@ impl Schedules {
                 self.add_schedule(engine, now, Schedule::new(name, id, *spec, now.wall_ms), replace, room)
             }
             ScheduleOrder::Pause(name) => {
-                // Ticks until now become tasks, as far as there is room. The others are skipped: a pause during a backlog
-                // is meant to end it.
+                // Due ticks become tasks while there is room. The rest are skipped, because a pause during a backlog is meant to
+                // clear it.
                 self.flush_ticks(engine, now, key, room);
                 self.change_schedule(engine, now, &name, |schedule| {
                     !std::mem::replace(&mut schedule.paused, true)
@@ -88,7 +88,7 @@ impl Schedules {
         room: &mut u64,
     ) -> Response {
         let (name, ticks) = (new.name().clone(), check_schedule(engine, now, &new.spec)?);
-        // The owner does not count: a script that adds its schedules again may run as another user.
+        // The owner is ignored, because a script that adds its schedules again may run as another user.
         let unowned = |spec: &ScheduleSpec| {
             let mut spec = spec.clone();
             spec.task.owner = None;
@@ -142,7 +142,7 @@ impl Schedules {
             return Err(engine.log_is_full());
         }
         if before {
-            // Ticks until now become tasks, as far as there is room.
+            // Due ticks become tasks while there is room.
             self.flush_ticks(engine, now, key, room);
             engine.change_schedule(key, |schedule| {
                 schedule.spec = new.spec;
@@ -174,17 +174,17 @@ impl Schedules {
         self.done(engine, now, name, changed, None)
     }
 
-    /// Returns true if the schedule has already handled future due times, because the clock of an earlier leader was fast.
+    /// Returns true if the schedule has already processed future ticks, because the clock of an earlier leader was fast.
     pub(crate) fn is_ahead(&self, now: Now, schedule: &Schedule) -> bool {
         let until_ms = schedule.progress.until_ms;
         let Some(loaded) = self.loaded.get(&schedule.key()) else { return false };
-        // A lead of a single tick does not count: that tick has run and comes no more in any case.
+        // A lead of a single tick is ignored, because that tick has run and would not be repeated anyway.
         until_ms > now.wall_ms.saturating_add(AHEAD_MS)
             && loaded.ticks.next_after(now.wall_ms).is_some_and(|next| next < until_ms)
     }
 
-    /// Changes the tasks that an earlier leader with a fast clock has created for future due times, so that no leader concludes
-    /// from these tasks that the times have come. The tasks keep their IDs, so that they are not created again.
+    /// Marks the tasks that a leader with a fast clock created for future ticks as triggered, so that no leader infers from them
+    /// that those ticks are due. The tasks keep their IDs, so that they are not created again.
     fn disown_early_ticks(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
         if let Some(loaded) = self.loaded.get_mut(&key) {
             loaded.due_until_ms = 0;
@@ -205,8 +205,8 @@ impl Schedules {
         }
     }
 
-    /// Creates a task of the schedule immediately, no matter whether an earlier one still runs. This does not affect the schedule's
-    /// due times.
+    /// Creates a task of the schedule immediately, even if an earlier one is still running. The schedule's ticks are not
+    /// affected.
     fn trigger(
         &mut self,
         engine: &mut Control<'_>,
@@ -287,7 +287,7 @@ pub(crate) fn check_schedule_level(engine: &Engine, spec: &ScheduleSpec) -> Resu
     level::of_schedule(spec).map_or(Ok(()), |(level, what)| engine.require(level, what))
 }
 
-/// Checks the task of a schedule: whether this cluster can run it, and whether the schedule's record can hold it.
+/// Checks that this cluster can run a schedule's task, and that the task fits into the schedule's record.
 pub fn check_schedule_task(engine: &Engine, spec: &ScheduleSpec) -> Result<(), ApiError> {
     check_schedule_level(engine, spec)?;
     engine.check_runnable(&spec.task)?;

@@ -15,7 +15,7 @@ use crate::Schedules;
 use crate::commands::check_schedule_level;
 
 impl Schedules {
-    /// Removes schedules that came with the configuration and are not in it any more.
+    /// Removes the schedules that were created from the configuration and are no longer in it.
     pub fn remove_schedules_except(
         &mut self,
         engine: &mut Control<'_>,
@@ -28,8 +28,8 @@ impl Schedules {
         }
     }
 
-    /// Adds or changes a schedule of the configuration. One that is as planned keeps everything, its owner too. Returns true if
-    /// something has changed.
+    /// Adds or updates a schedule of the configuration. A schedule that already matches is left unchanged, including its owner.
+    /// Returns true if anything has changed.
     pub fn reconcile_schedule(
         &mut self,
         engine: &mut Control<'_>,
@@ -43,7 +43,7 @@ impl Schedules {
         let key = schedule_key(name);
         let mut changed = false;
         if engine.db().schedule_at(key).is_none_or(|before| !is_same(&before.spec, &spec)) {
-            // Whether a node runs the kind was checked before the revision was committed. It may be away now.
+            // The kind was checked against the nodes before the revision was committed. Its node may be absent now.
             spec.check().map_err(invalid)?;
             check_schedule_level(engine, &spec)?;
             let ticks = Ticks::parse(&spec.cron, &spec.zone, now.wall_ms).map_err(invalid)?;
@@ -66,8 +66,8 @@ impl Schedules {
     }
 }
 
-/// Returns true if two descriptions of a schedule mean the same. Their owners do not count, nor how a command's payload is spelled:
-/// programs write its JSON in their own ways.
+/// Returns true if two schedule specs are equivalent. Owners are ignored, as is the JSON formatting of a command's payload, which
+/// differs between clients.
 pub fn is_same(one: &ScheduleSpec, other: &ScheduleSpec) -> bool {
     let plain = |spec: &ScheduleSpec| {
         let mut spec = spec.clone();

@@ -1,22 +1,22 @@
 //! The controller of schedules, which turns their ticks into tasks.
 //!
-//! # Life of a tick
+//! # Life cycle of a tick
 //!
-//! 1. A schedule is a record in the task log, under a key that follows from its name. The record says until when every tick is
-//!    decided (`until`). A release without schedules rejects such a record.
-//! 2. The leader has a timer for each schedule, reset if the wall clock changes. When a tick has come, and inside the lease only,
-//!    it becomes a task, or is skipped for a counted reason: it is older than the grace and `--misfire` skips it, or another run of
-//!    the schedule is not final and `--overlap` skips it.
-//! 3. The task's id is a hash of the schedule's id and the tick. Task and schedule are written in one group of changes, tasks in
-//!    front. A leader that finds the tasks and not the schedule's progress decides again, and comes to the same ids.
-//! 4. From then on it is a task like any other; its `origin` names schedule and tick.
+//! 1. A schedule is a record in the task log, under a key derived from its name. The record stores the time up to which all ticks
+//!    are processed (`until`). A release without schedules rejects such a record.
+//! 2. The leader has a timer for each schedule, which is reset if the wall clock changes. While the lease is valid, a due tick
+//!    becomes a task or is skipped for a counted reason: it is older than the grace period and `--misfire` skips it, or another
+//!    run of the schedule is unfinished and `--overlap` skips it.
+//! 3. The task's ID is a hash of the schedule's ID and the tick. Tasks and schedule are written in one group of changes, tasks
+//!    first. A leader that finds the tasks without the schedule's progress processes the ticks again and derives the same IDs.
+//! 4. The task then behaves like any other; its `origin` names the schedule and the tick.
 //!
-//! **Invariant:** every tick between a schedule's beginning and its `until` is one task or a counted reason. Only pausing and
-//! replacing a schedule drop, uncounted, ticks that had come and found no room yet.
+//! **Invariant:** every tick between a schedule's creation and its `until` yields one task or a counted reason. Only pausing or
+//! replacing a schedule drops ticks without counting them: those that were due but had no room yet.
 //!
-//! **Invariant:** `until` only grows, so that neither a new leader nor a clock that is set back decides a tick twice. Resuming a
-//! schedule takes it back where a leader's clock was ahead; the tasks of that time keep their IDs, and none of their ticks runs
-//! again.
+//! **Invariant:** `until` only increases, so that no tick is processed twice after a leader change or a backward clock step. The
+//! exception is resuming a schedule after a leader's clock was ahead: the tasks of that period keep their IDs, and none of their
+//! ticks runs again.
 
 mod backfills;
 mod boots;
@@ -50,7 +50,7 @@ pub use self::stalls::{GRACE, SCAN_PAUSE, StallCause};
 pub struct Schedules {
     /// Schedules with a valid cron expression, by the key of their record.
     loaded: BTreeMap<u128, Loaded>,
-    /// Schedules whose time has come, so that a task may have to be created.
+    /// Schedules that are due, so that a task may have to be created.
     due: BTreeSet<u128>,
     /// Reasons why schedules create no tasks, by the key of their record.
     errors: BTreeMap<u128, String>,
@@ -70,6 +70,6 @@ struct Loaded {
     /// Time up to which the schedule is due even if the clock has not reached it yet, because an earlier leader with a fast clock
     /// has already created tasks for it.
     due_until_ms: u64,
-    /// Next due time of the schedule, in milliseconds since 1970. None if it is paused or never due again.
+    /// Next tick of the schedule, in Unix milliseconds. `None` if it is paused or never due again.
     next_ms: Option<u64>,
 }

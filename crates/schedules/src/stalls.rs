@@ -183,7 +183,7 @@ impl Schedules {
         (is_due && self.errors.contains_key(&schedule.key())).then_some((StallCause::NoTask, None))
     }
 
-    /// Returns true if the latest runs ended in the queue, and no run has started since.
+    /// Returns true if the latest runs expired in the queue, and no run has started since.
     fn runs_expire(&self, engine: &Engine, schedule: &Schedule) -> bool {
         // A run that an operator has cancelled has no successor.
         let replaces = schedule.spec.overlap == Overlap::Replace
@@ -197,7 +197,7 @@ impl Schedules {
         since_ms.is_some_and(|ms| ms > self.stalls.paused_ms && ms > last_start_ms(engine, schedule.name()))
     }
 
-    /// Returns true if a run has waited for long, further ticks have come, and no other run has started meanwhile.
+    /// Returns true if a run has waited too long, further ticks have passed, and no other run has started meanwhile.
     fn is_overdue(&self, engine: &Engine, now: Now, schedule: &Schedule, run: &Task) -> bool {
         let is_long = |since_ms: u64| now.wall_ms.saturating_sub(since_ms) >= OVERDUE_MS;
         let since_ms = run.waits_since_ms().max(self.stalls.paused_ms);

@@ -1,4 +1,4 @@
-//! The controller against the engine alone.
+//! Tests of the controller with only the engine.
 
 use lifecycle::Progress;
 use proto::ScheduleId;

@@ -12,29 +12,28 @@ use task_store::{MissedTicks, Schedule, ScheduleProgress, TaskEvent, tick_task};
 
 use crate::{Loaded, Schedules};
 
-/// Number of due times of one schedule that are handled in one turn.
+/// Maximum number of ticks of one schedule that are processed in one turn.
 const TICKS_MAX: usize = 1_000;
 
 /// Number of tasks that all schedules together may create in one turn.
 const TASKS_MAX: usize = 2_048;
 
-/// Number of due times of all schedules together that are examined in one turn. This takes some tens of milliseconds.
+/// Maximum number of ticks of all schedules that are examined in one turn. This takes some tens of milliseconds.
 const CHECKS_MAX: usize = 10_000;
 
-/// Effort of the search for the newest of many missed due times. It counts like this number of examined due times.
+/// Cost of the search for the newest of many missed ticks, as a number of examined ticks.
 const NEWEST_CHECKS: usize = 64;
 
-/// Number of missed due times of one schedule that are counted one by one. Of the rest, only the newest is examined.
+/// Number of missed ticks of one schedule that are counted individually. Of the rest, only the newest is examined.
 const MISSED_COUNTED: usize = 100;
 
-/// Number of consecutive missed due times for which tasks are created late. If a schedule has missed more, an operator has to
-/// decide what to do.
+/// Maximum number of consecutive missed ticks for which tasks are created late. Further ones are left to an operator.
 const CATCH_UP_MAX: u32 = 10_000;
 
 /// Pause before a schedule tries again to create a task for which there was no room.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// The work that schedules may still do in one turn, so that other requests do not wait for long.
+/// The remaining work that schedules may do in one turn. It bounds the delay of other requests.
 #[derive(Debug)]
 struct Budget {
     tasks: usize,
@@ -58,12 +57,12 @@ impl Budget {
 const NO_ROOM: &str = "cannot create the task: the queue is full, the quota for its kind is exhausted (see taskd quota \
     list), or the task log budget is exhausted";
 
-/// The remaining work of a schedule after a round in which its due times were handled.
+/// The remaining work of a schedule after its ticks were processed in one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// Nothing, until its next due time comes.
+    /// No work remains until the next tick.
     Done,
-    /// Further due times have already come.
+    /// Further ticks are already due.
     More,
     /// A task could not be created because there was no room, so it has to be tried again.
     Stuck,
@@ -101,7 +100,7 @@ impl Schedules {
         }
     }
 
-    /// Decides for each due time of a schedule, oldest first, whether to create a task.
+    /// Decides for each due tick of a schedule, oldest first, whether to create a task.
     fn decide(
         &mut self,
         engine: &mut Control<'_>,
@@ -140,8 +139,8 @@ impl Schedules {
         turn
     }
 
-    /// Returns true if an earlier leader has created tasks that are not recorded in their schedules yet. As long as this is so,
-    /// no finished task may be purged, because it would be created again.
+    /// Returns true if an earlier leader has created tasks that are not recorded in their schedules yet. Until they are, no
+    /// finished task may be purged, because it would be created again.
     pub fn has_pending_ticks(&self, engine: &Engine) -> bool {
         let undecided = |(key, loaded): (&u128, &Loaded)| {
             let until = engine.db().schedule_at(*key).map_or(u64::MAX, |schedule| schedule.progress.until_ms);
@@ -220,9 +219,8 @@ fn decide_ticks(
     Turn::More
 }
 
-/// Creates the task for a due time of the schedule. No task is created if it already exists, if a task with its unique
-/// key is waiting, or if another run is unfinished and the schedule forbids overlaps. Returns what was done, or none if there
-/// was no room.
+/// Creates the task for a tick, unless it already exists, a task with its unique key is waiting, or another run is unfinished and
+/// the schedule forbids overlaps. Returns the tick's outcome, or `None` if there was no room.
 fn create_for_tick(
     engine: &mut Control<'_>,
     now: Now,
@@ -271,7 +269,7 @@ fn create_for_tick(
             "a run was cancelled because it had not finished when the next one was due",
         );
     }
-    // Repeated if an earlier leader has created the task, since its request to cancel the other may be lost.
+    // This is repeated if an earlier leader created the task, because its cancellation of the previous run may have been lost.
     if let Some(running) = running
         && let Err(error) = engine.cancel(now, running)
     {
@@ -293,7 +291,7 @@ pub(crate) fn admit_tick(
         || backfills.leaves_room(engine.db(), spec) && engine.admit_beyond_quota(room, spec).is_ok()
 }
 
-/// Returns the task and the tasks on which it depends, as far as they have not finished. The task itself comes last.
+/// Returns the task and its dependencies, omitting those that have finished. The task itself comes last.
 fn unfinished_chain(engine: &Engine, id: TaskId) -> Vec<TaskId> {
     let Some(task) = engine.db().get(id) else { return Vec::new() };
     let runs = |id: &TaskId| engine.db().get(*id).is_some_and(|task| !task.state().is_final());
@@ -308,7 +306,7 @@ fn unfinished_chain(engine: &Engine, id: TaskId) -> Vec<TaskId> {
     }
 }
 
-/// Returns the task to create for a due time of the schedule. `triggered` is true if a user has triggered the task instead.
+/// Returns the task to create for a tick of the schedule. `triggered` is true for a manual trigger.
 pub(crate) fn tick_spec(schedule: &Schedule, tick_ms: u64, triggered: bool) -> TaskSpec {
     let mut spec = schedule.spec.task.clone();
     spec.name.get_or_insert_with(|| format!("{}@{}", schedule.name(), cron::rfc3339(tick_ms)));

@@ -9,7 +9,7 @@ use task_engine::{Control, Engine, Now, lock_key};
 use crate::backfills::Backfills;
 use crate::{Loaded, Schedules};
 
-/// Difference between wall clock and monotonic clock from which all timers of schedules are set again, in milliseconds.
+/// Drift between the wall clock and the monotonic clock beyond which all schedule timers are reset, in milliseconds.
 const WALL_DRIFT_MS: u64 = 200;
 
 impl Schedules {
@@ -60,8 +60,8 @@ impl Schedules {
         match Ticks::parse(&schedule.spec.cron, &schedule.spec.zone, progress.until_ms) {
             Ok(mut ticks) => {
                 if let Some(tick) = progress.last.filter(|tick| tick.at_ms == progress.until_ms) {
-                    // During an upgrade the earlier leader may have had other time zone data. By the instant alone, a decided
-                    // tick could come again an hour later, or another one be skipped.
+                    // During an upgrade the earlier leader may have had different time zone data. Using the instant alone could
+                    // repeat a processed tick an hour later, or skip another one.
                     ticks.take_over(tick.at_ms, progress.offset_s);
                 }
                 self.loaded.insert(key, Loaded { ticks, timer: None, due_until_ms: 0, next_ms: None });
@@ -87,7 +87,7 @@ impl Schedules {
         self.loaded.remove(&key);
     }
 
-    /// Sets the timer of a schedule to its next due time.
+    /// Sets the timer of a schedule to its next tick.
     pub(crate) fn arm(&mut self, engine: &Engine, now: Now, key: u128) {
         self.due.remove(&key);
         let Some(schedule) = engine.db().schedule_at(key) else { return };
@@ -112,7 +112,7 @@ impl Schedules {
         self.timers.extend(at.map(|at| (at, key)));
     }
 
-    /// Sets the timers of all schedules again if the wall clock has been changed.
+    /// Resets the timers of all schedules if the wall clock has been changed.
     pub fn check_wall_clock(&mut self, engine: &Engine, now: Now) {
         let set = self.wall;
         let passed = u64::try_from(now.at.since(set.at).as_millis()).unwrap_or(u64::MAX);

@@ -1,4 +1,4 @@
-//! Schedules as clients see them.
+//! Client views of schedules.
 
 use proto::FRAME_BYTES_MAX;
 use proto::api::ApiError;
@@ -13,14 +13,14 @@ use crate::Schedules;
 use crate::commands::{missing, schedule_bytes};
 use crate::stalls::{RUNS_MAX, waiting_runs};
 
-/// Number of future due times that are shown for one schedule.
+/// Number of future ticks that are shown for one schedule.
 const SHOWN: usize = 5;
 
 /// Number of past runs that are shown for one schedule.
 const RUNS_SHOWN: usize = 100;
 
 impl Schedules {
-    /// Returns a schedule with its payload, its next due times and its past runs.
+    /// Returns a schedule with its payload, its next ticks and its past runs.
     ///
     /// # Errors
     /// There is no schedule with this name.
@@ -66,7 +66,7 @@ impl Schedules {
         SchedulePage { schedules, total: engine.db().schedules_len() as u64 }
     }
 
-    /// Returns a schedule as users see it, without its payload and past runs, and with only the next due time.
+    /// Returns the view of a schedule without its payload and past runs, and with only the next tick.
     fn view_of(&self, engine: &Engine, now: Now, schedule: &Schedule) -> ScheduleView {
         let key = schedule.key();
         let Schedule { id, spec, created_ms, paused, progress, configured, .. } = schedule;
@@ -121,7 +121,7 @@ impl Schedules {
         let progress = &schedule.progress;
         let runs = engine.db().schedule_results(schedule.name()).take(RUNS_MAX);
         let failed = runs.take_while(|(run, _)| run.state != TaskState::Succeeded).count() as u64;
-        // Ticks were skipped for a task that still runs. Once it has ended, its own end counts.
+        // These ticks were skipped for a task that is still running. Once it has finished, its outcome counts instead.
         let skipped = self.ticks_skipped(engine, schedule);
         let stalled = self.reported_stall(engine, now, schedule);
         let waiting = stalled.map_or(0, |_| waiting_runs(engine, schedule.name()).count() as u64);
