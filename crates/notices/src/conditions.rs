@@ -1,7 +1,7 @@
-//! Lasting conditions: the old backlog of a kind, a kind that mostly fails, and a degraded cluster.
+//! Persistent conditions: an old backlog of a kind, a kind that mostly fails, and a degraded cluster.
 //!
-//! A reported condition is an entry in the log, so a new leader neither repeats it nor misses its end. To prevent flapping, a change
-//! must last for some time, and the conditions of kinds end at half the threshold at which they begin.
+//! A reported condition is an entry in the log, so a new leader neither repeats it nor misses its recovery. To prevent flapping,
+//! a change must last for some time, and the conditions of kinds clear at half the threshold at which they begin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use task_store::{Owner, Tally};
 use crate::Notices;
 use crate::routing::new_notice;
 
-/// The first word in the names of the entries.
+/// The name prefix of the condition entries.
 pub(crate) const PREFIX: &str = "condition";
 
 /// Maximum length of a reason, in bytes. It can list several problems of the cluster.
@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time for which a backlog must remain old. A task that was blocked or snoozed is old as soon as it is queued.
 const BACKLOG_HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// Longest time for which a condition must be absent before its end is reported.
+/// Longest time for which a condition must be absent before its recovery is reported.
 const RECOVERY_HOLD_MAX: Duration = Duration::from_secs(300);
 
 /// Number of attempts from which the failure rate of a kind is evaluated.
@@ -234,7 +234,7 @@ impl Notices {
         }
     }
 
-    /// Reports the conditions of kinds that have begun or ended.
+    /// Reports the conditions of kinds that have begun or cleared.
     pub(crate) fn check_kinds(&mut self, engine: &mut Control<'_>, now: Now) {
         if now.at < self.conditions.next_check {
             return;

@@ -95,7 +95,7 @@ impl Notices {
             let mut notice = task_notice(engine, event, task, &scope, "");
             notice.reason = outcome(engine, task);
             notice.output = engine.output_tail(id).filter(|_| state.is_failure());
-            // The outcome of a past tick neither begins nor ends a series of failures.
+            // The outcome of a past tick neither starts nor clears a series of failures.
             let series = scope.series().filter(|_| !task.is_backfill());
             let has_skipped_nodes =
                 state == TaskState::Succeeded && scope.job.is_some() && task.note.is_some();

@@ -1,4 +1,4 @@
-//! Failed tasks, as the leader's log and hooks describe them.
+//! Descriptions of failed tasks for the leader's log and for hooks.
 
 use std::time::Duration;
 
@@ -120,7 +120,7 @@ impl FailureLog {
         }
     }
 
-    /// Reports the number of failures that were only counted, without waiting for the end of the minute.
+    /// Reports the number of failures that were only counted, without waiting for the window to expire.
     pub fn close(&mut self) {
         let Self { unnamed, without_hook, .. } = std::mem::take(self);
         if unnamed > 0 {

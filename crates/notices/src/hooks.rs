@@ -1,8 +1,8 @@
-//! Hooks: commands that run, as tasks of their own, after another task has failed.
+//! Hooks: commands that run, as separate tasks, after another task has failed.
 //!
-//! A failed task's record states that its hook is due until the hook exists. The hook's ID follows from the failed task's ID and
-//! the time of its end, and the hook is written before the record that clears the mark. The next leader thus creates missing
-//! hooks, and none twice.
+//! A failed task's record marks its hook as due until the hook exists. The hook's ID is derived from the failed task's ID and
+//! finish time, and the hook is written before the record that clears the mark. The next leader therefore creates missing hooks,
+//! and never creates one twice.
 
 mod callbacks;
 mod environment;
@@ -19,7 +19,7 @@ use self::callbacks::create_callback;
 use self::environment::inherit;
 use crate::failures::Failure;
 
-/// Upper bound on the number of hooks that are created in one turn, so that other requests do not wait for long.
+/// Maximum number of hooks that are created in one turn. It bounds the delay of other requests.
 const HOOKS_MAX: usize = 1_024;
 
 /// Priority of hooks and callbacks. It is high because they report failures.
@@ -119,7 +119,7 @@ fn create_hook(
     if engine.db().state_of(hook).is_some() {
         return Ok(Some(hook));
     }
-    // A task's own hook belongs to the task's owner and runs as the task's user; the general one is the operators'.
+    // A task's own hook belongs to the task's owner and runs as the task's user; the default hook belongs to the operators.
     let user = own.and(task.spec.rules().placing.as_deref()).and_then(|placing| placing.user.clone());
     let mut payload = ExecPayload {
         argv: ["sh", "-c", command].map(str::to_owned).to_vec(),

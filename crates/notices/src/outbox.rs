@@ -117,7 +117,7 @@ impl Outbox {
         let Some((source, mut notice)) = waiting.remove(&id) else { return };
         engine.remove_entry(Owner::Notices, &entry_name(target, id));
         if notice.count > count {
-            // A new ID makes the receiver accept the rest, and a repeated confirmation ignore it.
+            // With a new ID, the receiver accepts the remaining events, and a repeated confirmation does not remove them.
             (notice.id, notice.count) = (engine.next_number(), notice.count - count);
         } else {
             notice.deferred = deferred.to_vec();

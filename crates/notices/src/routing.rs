@@ -135,7 +135,7 @@ impl Notices {
         }
     }
 
-    /// Returns true if a hook or a target needs the end of the task's output.
+    /// Returns true if a hook or a target needs the tail of the task's output.
     pub fn wants_output(&self, engine: &Engine, task: &Task) -> bool {
         let mut routes = self
             .routes
@@ -197,7 +197,7 @@ pub(crate) fn new_notice(engine: &Engine, event: Event, subject: String, reason:
     }
 }
 
-/// Returns the scope of a task. That of a step is the scope of its run.
+/// Returns the scope of a task. A step has the scope of its run.
 pub(crate) fn scope_of(engine: &Engine, task: &Task) -> Scope {
     let spec = &engine.db().run_of(task).unwrap_or(task).spec;
     Scope::of(spec, spec.origin.as_deref().map(|origin| &origin.schedule))

@@ -12,7 +12,7 @@ use task_store::Owner;
 use crate::Notices;
 use crate::routing::{Scope, new_notice, scope_of};
 
-/// The first word in the names of the entries.
+/// The name prefix of the suspension entries.
 pub(crate) const PREFIX: &str = "suspended";
 
 /// Number of unsuccessful attempts from which a suspension is reported. A crashed worker causes fewer.

@@ -1,4 +1,5 @@
-//! The errors and losses of targets. They are entries in the log, so that a new leader continues to report them.
+//! The delivery errors and discarded events of targets. They are stored in the log, so that a new leader continues to report
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use task_store::{Database, Owner};
 
 use crate::Notices;
 
-/// The first word in the names of the entries.
+/// The name prefix of the target entries.
 pub(crate) const PREFIX: &str = "target";
 
 fn read(db: &Database, target: &str) -> TargetState {

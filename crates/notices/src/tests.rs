@@ -1,4 +1,4 @@
-//! The controllers against the engine alone.
+//! Tests of the controllers with only the engine.
 
 use lifecycle::Progress;
 use proto::TaskId;

@@ -1,4 +1,4 @@
-//! The environment of a task's own hook: the task's variables and secrets, and the end of its output.
+//! The environment of a task's own hook: the task's variables and secrets, and the tail of its output.
 
 use proto::task::{ExecPayload, secret};
 use task_engine::{Engine, Inherited, json_bytes};
@@ -7,7 +7,7 @@ use task_store::Task;
 /// Maximum size of the output as JSON, in bytes. Control characters take six bytes each.
 const OUTPUT_BYTES_MAX: usize = 5 * 1024;
 
-/// The variable that contains the end of the failed task's output.
+/// The variable that contains the tail of the failed task's output.
 const OUTPUT_VARIABLE: &str = "FAILED_TASK_OUTPUT";
 
 /// Adds the variables, the secrets and the output of a failed task to the command of its own hook.
