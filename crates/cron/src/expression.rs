@@ -1,7 +1,7 @@
-//! Cron expressions, matched against local time. This module knows no time zones.
+//! Cron expressions, matched against local time. This module is independent of time zones.
 //!
-//! The crate croner parses the text, so that all expressions that earlier releases accepted stay valid, and finds the days that
-//! `L`, `W` and `#` mean. The meaning of a leading `*` is that of Debian's cron: see the crate's documentation.
+//! The `croner` crate parses the text, so that all expressions that earlier releases accepted stay valid, and resolves `L`, `W`
+//! and `#`. A leading `*` has the same meaning as in Debian's cron: see the crate documentation.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use jiff::tz::Offset;
 
 const DAY_S: i64 = 24 * 60 * 60;
 
-/// Short names for frequent cron expressions, such as `@daily`, with the fields that each one stands for.
+/// Shortcuts for common cron expressions, such as `@daily`, with their equivalent fields.
 const NICKNAMES: [(&str, &str); 6] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
@@ -23,18 +23,18 @@ const NICKNAMES: [(&str, &str); 6] = [
     ("@hourly", "0 * * * *"),
 ];
 
-/// A parsed cron expression. *Local times* are what a local clock shows, in seconds since 1970-01-01 00:00 on that clock.
+/// A parsed cron expression. *Local times* are seconds since 1970-01-01 00:00 on the local clock.
 #[derive(Clone)]
 pub(crate) struct Expression {
-    /// Pattern for the day of the month and the day of the week, as the crate `croner` has parsed it.
+    /// Pattern for the day of the month and the day of the week, as parsed by `croner`.
     pattern: CronPattern,
-    /// Seconds of a minute that match, as a set of bits. The next three fields are such sets too, for minutes, hours and months.
+    /// Bit set of the matching seconds. The next three fields are the bit sets for minutes, hours and months.
     seconds: u64,
     minutes: u64,
     hours: u64,
     months: u64,
-    /// True if the expression names times of the day, such as 3:30, and not intervals, such as every 10 minutes. This is so if
-    /// none of its fields for seconds, minutes and hours begins with `*`.
+    /// True if the expression names times of day, such as 3:30, rather than intervals, such as every 10 minutes; that is, if none
+    /// of its fields for seconds, minutes and hours begins with `*`.
     is_fixed: bool,
     /// True if the expression restricts both the day of the month and the day of the week, at least one of them with steps such
     /// as `*/2`.
@@ -42,10 +42,10 @@ pub(crate) struct Expression {
 }
 
 impl Expression {
-    /// Parses a cron expression: five fields, six with the seconds in front, or a short name such as `@daily`.
+    /// Parses a cron expression: five fields, six with the seconds first, or a shortcut such as `@daily`.
     ///
     /// # Errors
-    /// Returns a clause that says what is wrong with the text.
+    /// Returns a clause that describes the error.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = match NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
             Some((_, fields)) => (*fields).to_owned(),
@@ -84,7 +84,7 @@ impl Expression {
         })
     }
 
-    /// Returns the expression as the crate `croner` spells it, which may differ from the text that was parsed.
+    /// Returns the expression as normalized by `croner`, which may differ from the text that was parsed.
     pub(crate) fn as_str(&self) -> &str {
         self.pattern.as_str()
     }

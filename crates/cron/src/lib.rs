@@ -1,5 +1,5 @@
-//! Cron expressions in time zones: computes the ticks of a schedule. Reads no clock and does no IO; instants are Unix times in
-//! milliseconds.
+//! Computes the ticks of a schedule from a cron expression and a time zone. The crate reads no clock and performs no I/O;
+//! instants are Unix times in milliseconds.
 //!
 //! The rules are those of Debian's cron, with extensions to the expressions (seconds, `L`, `W`, `#`):
 //!
@@ -7,18 +7,18 @@
 //!   `*`, both must match: `0 3 1-7 * */7` is the first Sunday of a month.
 //! - **Steps.** If a field of the time of day begins with `*`, the expression follows elapsed time: it matches in every hour that
 //!   really occurs, and in both hours when one is repeated.
-//! - **Fixed times.** Otherwise each local time runs once a day, also when clocks change. A skipped time runs at the moment of
-//!   the change; a repeated one runs the first time.
-//! - **Corrections.** A change of clocks by more than three hours counts as a correction: skipped times do not run, and repeated
-//!   ones run again.
+//! - **Fixed times.** Otherwise each local time runs once a day, even across a clock change. A skipped time runs at the moment of
+//!   the change; a repeated one runs at its first occurrence.
+//! - **Corrections.** A clock change of more than three hours counts as a correction: skipped times do not run, and repeated ones
+//!   run again.
 //!
 //! `@every DURATION` ticks at the multiples of the duration since the Unix epoch, in any time zone. `@reboot` has no ticks.
 //!
-//! If one change skips several times, each of them is a tick of its own: they follow each other by a millisecond, in their order.
-//! So an instant identifies a tick.
+//! If one change skips several times, each is a separate tick. They follow in order, one millisecond apart, so that an instant
+//! identifies a tick.
 //!
-//! **Invariant:** all nodes of one release compute the same ticks, because the time zone data come with the release and not from
-//! the machine. [`Ticks::take_over`] handles releases with different data.
+//! **Invariant:** all nodes of one release compute the same ticks, because the time zone data are bundled with the release and
+//! not read from the machine. [`Ticks::take_over`] handles releases with different data.
 
 mod expression;
 mod local;
@@ -34,18 +34,18 @@ pub use self::local::{local_time, parse_period};
 use self::rule::Rule;
 use self::zone::{OffsetPeriod, Zone};
 
-/// Longest cron expression, in bytes. Ample for every field spelled out in ranges.
+/// Maximum length of a cron expression, in bytes. It is ample for every field written out in ranges.
 pub const EXPRESSION_BYTES_MAX: usize = 256;
 
 /// Longest search for a tick, in seconds: 41 years. Any combination of date and weekday recurs within 40 years; the longest gap
 /// is that of a 29 February across the year 2100.
 const AHEAD_S_MAX: i64 = 41 * 366 * 24 * 60 * 60;
 
-/// Changes of clocks, in seconds, after which each fixed time of a schedule still runs once a day. Negative if clocks are set
+/// The clock changes, in seconds, across which each fixed time of a schedule still runs once a day. Negative if clocks are set
 /// forward. After a larger change, skipped times do not run and repeated times run again. The bounds are those of Debian's cron.
 const PUT_BACK_S: std::ops::RangeInclusive<i64> = -3 * 60 * 60 + 1..=3 * 60 * 60;
 
-/// Reason why a schedule's cron expression or time zone is refused.
+/// The reason why a schedule's cron expression or time zone is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// The text is not a cron expression.
@@ -55,7 +55,7 @@ pub enum Invalid {
         .reason.trim_start_matches("Component error: ").trim_end_matches('.')
     )]
     Expression {
-        /// The refused text.
+        /// The rejected text.
         expression: String,
         /// Description of the error, as a clause.
         reason: String,
@@ -63,12 +63,12 @@ pub enum Invalid {
     /// The time zone is not in the IANA database.
     #[error("unknown time zone {0:?}: use an IANA name, such as UTC or Europe/Vilnius")]
     Zone(String),
-    /// The time zone is spelled with other capitals than in the IANA database.
+    /// The name of the time zone differs in case from that in the IANA database.
     #[error("unknown time zone {given:?}: did you mean {known}?")]
     ZoneCase {
-        /// The refused name.
+        /// The rejected name.
         given: String,
-        /// The name as the database spells it.
+        /// The name in the database.
         known: &'static str,
     },
     /// No future day matches the expression, for example 30 February.
@@ -86,8 +86,8 @@ pub fn zone_data() -> &'static str {
 pub struct Ticks {
     rule: Rule,
     zone: Zone,
-    /// Set if another release, with other time zone data, has processed ticks before: the time from which on this release's data
-    /// apply, and the offset from UTC until then by the other release's data. Both in seconds.
+    /// Set if a release with different time zone data has processed earlier ticks: the time from which this release's data apply,
+    /// and the UTC offset until then according to the other release. Both are in seconds.
     taken_over: Option<(i64, i64)>,
 }
 
@@ -134,13 +134,13 @@ impl Ticks {
         self.zone.offset(i64::try_from(ms / 1_000).ok()?)?.try_into().ok()
     }
 
-    /// Continues after the tick at `tick_ms`, which a leader of another release may have processed with other time zone data.
-    /// `offset_s` is the zone's offset from UTC at that tick by the other release's data. It is `None` if that was the first
-    /// release, which does not record the offset; then the offset is guessed.
+    /// Continues after the tick at `tick_ms`, which a leader of another release may have processed with different time zone data.
+    /// `offset_s` is the zone's UTC offset at that tick according to the other release. It is `None` for the first release, which
+    /// does not record the offset; the offset is then guessed.
     ///
-    /// If this release's data have another offset, the difference is treated as a change of clocks right after the tick. So a
-    /// daily tick that has run by the old data does not run again an hour later by the new data, and ticks that the difference
-    /// would skip run at once.
+    /// If this release's data yield a different offset, the difference is treated as a clock change right after the tick. A daily
+    /// tick that has run under the old data therefore does not run again an hour later under the new data, and ticks that the
+    /// difference would skip run immediately.
     pub fn take_over(&mut self, tick_ms: u64, offset_s: Option<i32>) {
         let Rule::Calendar(expression) = &self.rule else { return };
         let Some(tick) = i64::try_from(tick_ms / 1_000).ok() else { return };
@@ -188,10 +188,10 @@ impl Ticks {
         let shown = start + offset;
         let mut from = shown;
         if expression.is_fixed() && PUT_BACK_S.contains(&(offset_before - offset)) {
-            // Fixed times continue from the local time that clocks showed before the change.
+            // Fixed times continue from the local time before the change.
             from = start + offset_before;
-            // Skipped times run at once, one per millisecond, followed by the time that clocks show now. Only expressions with
-            // lists of seconds skip more than a thousand; the rest would reach into the next second and is dropped.
+            // Skipped times run immediately, one per millisecond, followed by the current local time. Only expressions with lists
+            // of seconds skip more than a thousand; the rest would reach into the next second and are dropped.
             let at_once = start * 1_000..(start + 1) * 1_000;
             if from < shown && ms < at_once.end {
                 for tick in at_once {

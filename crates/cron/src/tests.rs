@@ -1,4 +1,4 @@
-//! Tables of cases. What is no case of its own is compared with cron's main loop, in `oracle`.
+//! Table-driven tests. Other cases are compared with a model of cron's main loop in `oracle`.
 
 mod oracle;
 
@@ -11,7 +11,7 @@ fn ms(at: &str) -> u64 {
     at.parse::<Timestamp>().expect("a time").as_millisecond().try_into().expect("after 1970")
 }
 
-/// The ticks after `from`, as many as are expected.
+/// Asserts the first ticks after `from`.
 #[track_caller]
 fn check(expression: &str, zone: &str, from: &str, expected: &[&str]) {
     let ticks = Ticks::parse(expression, zone, ms(from)).expect("valid");
@@ -38,7 +38,7 @@ fn ticks() {
     );
     check("30 3 * * *", "UTC", "2026-11-23T03:30:00Z", &["2026-11-24T03:30:00Z"]);
     check("@hourly", "UTC", "2026-11-23T23:00:00Z", &["2026-11-24T00:00:00Z", "2026-11-24T01:00:00Z"]);
-    // Steps begin anew with each hour.
+    // Steps restart each hour.
     let sevens = ["2026-11-23T10:49:00Z", "2026-11-23T10:56:00Z", "2026-11-23T11:00:00Z"];
     check("*/7 * * * *", "UTC", "2026-11-23T10:42:00Z", &sevens);
     // Names.
@@ -56,7 +56,7 @@ fn ticks() {
         &["2026-12-31T00:00:00Z", "2027-01-31T00:00:00Z", "2027-03-31T00:00:00Z"],
     );
     check("0 0 29 2 *", "UTC", "2026-11-23T00:00:00Z", &["2028-02-29T00:00:00Z", "2032-02-29T00:00:00Z"]);
-    // A zone with half an hour.
+    // A zone with a half-hour offset.
     check("0 9 * * *", "Asia/Kolkata", "2026-11-23T00:00:00Z", &["2026-11-23T03:30:00Z"]);
 }
 
@@ -90,10 +90,10 @@ fn reboot_has_no_ticks() {
 #[test]
 fn days() {
     let rows: &[(&str, &[u32])] = &[
-        // Either of two days will do.
+        // Either day field may match.
         ("13 * FRI", &[1, 8, 13, 15, 22, 29]),
         ("1,15 * 0", &[1, 3, 10, 15, 17, 24, 31]),
-        // Both, if one of them begins with a star.
+        // Both must match if one of them begins with `*`.
         ("*/1 * 0", &[3, 10, 17, 24, 31]),
         ("1-7 * */7", &[3]),
         ("*/2 * 1", &[11, 25]),
@@ -103,13 +103,13 @@ fn days() {
         ("1-7 * ?/6", &[2, 3]),
         ("13 * +FRI", &[]),
         ("15 * +FRI", &[15]),
-        // One Sunday, both ends of the week, and all of it.
+        // Sunday alone, both ends of the week, and the whole week.
         ("* * SUN-SUN", &[3, 10, 17, 24, 31]),
         ("* * sun-sun,FRI", &[1, 3, 8, 10, 15, 17, 22, 24, 29, 31]),
         ("* * 7", &[3, 10, 17, 24, 31]),
         ("* * SAT-SUN", &[2, 3, 9, 10, 16, 17, 23, 24, 30, 31]),
         ("*/8 * 0-7", &[1, 9, 17, 25]),
-        // Days that only some crons know.
+        // Extensions that only some cron implementations support.
         ("L * *", &[31]),
         ("LW * *", &[29]),
         ("16W * *", &[15]),
@@ -141,16 +141,16 @@ fn clocks_are_put_ahead() {
     on("30 3 * * *", &["28T04:00:00", "29T03:30:00"]);
     on("0,30 3 * * *", &["28T04:00:00", "28T04:00:00.001", "29T03:00:00", "29T03:30:00"]);
     on("10-12 3 * * *", &["28T04:00:00", "28T04:00:00.001", "28T04:00:00.002", "29T03:10:00"]);
-    // Also the one that clocks show then, behind what they skipped.
+    // The time right after the change also runs, after the skipped ones.
     on("0 3,4 * * *", &["28T04:00:00", "28T04:00:00.001", "29T03:00:00"]);
     on("0 0-23 * * *", &["28T04:00:00", "28T04:00:00.001", "28T05:00:00"]);
     on("0 4 * * *", &["28T04:00:00", "29T04:00:00"]);
     on("0,30 15 3 28 3 *", &["28T04:00:00", "28T04:00:00.001"]);
-    // More than a thousand of them stay within their second.
+    // More than a thousand skipped times stay within one second.
     let ticks = Ticks::parse("0-59 0-59 3,4 * * *", vilnius, 0).expect("valid");
     let last = ms("2027-03-28T04:00:00.999+03:00");
     expect(&ticks, last - 1, &["2027-03-28T04:00:00.999+03:00", "2027-03-28T04:00:01+03:00"]);
-    // What goes by the time that passes has nothing to make good.
+    // Expressions that follow elapsed time have nothing to catch up on.
     on("*/30 * * * *", &["28T04:00:00", "28T04:30:00"]);
     on("*/30 3 * * *", &["29T03:00:00"]);
     on("0 */3 * * *", &["28T06:00:00"]);
@@ -163,7 +163,7 @@ fn clocks_are_put_ahead() {
         "2027-01-01T00:00:00Z",
         &["2027-03-28T01:00:00Z", "2027-03-28T01:00:00.001Z"],
     );
-    // Half an hour, and two hours.
+    // Changes by half an hour and by two hours.
     check("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T00:00:00Z", &["2026-10-04T02:30:00+11:00"]);
     check(
         "30 1,2 * * *",
@@ -171,14 +171,14 @@ fn clocks_are_put_ahead() {
         "2027-03-28T00:30:00Z",
         &["2027-03-28T03:00:00+02:00", "2027-03-28T03:00:00.001+02:00", "2027-03-29T01:30:00+02:00"],
     );
-    // A day that begins at one.
+    // A day that begins at 01:00.
     check(
         "@daily",
         "Asia/Beirut",
         "2027-03-27T00:00:00+02:00",
         &["2027-03-28T01:00:00+03:00", "2027-03-29T00:00:00+03:00"],
     );
-    // The last hour of a Saturday: it runs on Sunday.
+    // The last hour of a Saturday is skipped, so the tick runs on Sunday.
     check(
         "30 23 * * SAT",
         "America/Nuuk",
@@ -210,9 +210,9 @@ fn clocks_are_put_back() {
     on("*/30 * * * *", &halves);
     on("*/30 3 * * *", &halves[..4]);
     on("0 */3 * * *", &["10-31T03:00:00+03", "10-31T03:00:00+02", "10-31T06:00:00+02"]);
-    // Asked from within the second hour.
+    // The search starts within the repeated hour.
     check("30 3 * * *", vilnius, "2027-10-31T03:10:00+02:00", &["2027-11-01T03:30:00+02:00"]);
-    // Half an hour, and three hours.
+    // Changes by half an hour and by three hours.
     check(
         "45 1 * * *",
         "Australia/Lord_Howe",
@@ -236,7 +236,7 @@ fn clocks_are_put_back() {
 
 #[test]
 fn laws_change_clocks_too() {
-    // Samoa went without 2011-12-30. A whole day is not made good.
+    // Samoa skipped 2011-12-30. The ticks of a whole skipped day do not run.
     check(
         "30 3 * * *",
         "Pacific/Apia",
@@ -245,7 +245,7 @@ fn laws_change_clocks_too() {
     );
     check("@daily", "Pacific/Apia", "2011-12-29T00:00:00-10:00", &["2011-12-31T00:00:00+14:00"]);
     check("0 12 30 12 *", "Pacific/Apia", "2011-12-01T00:00:00Z", &["2012-12-30T12:00:00+14:00"]);
-    // Morocco went back for Ramadan, and ahead after it.
+    // Morocco set its clocks back for Ramadan, and forward after it.
     check(
         "30 2 * * *",
         "Africa/Casablanca",
@@ -258,7 +258,7 @@ fn laws_change_clocks_too() {
         "2025-04-05T12:00:00Z",
         &["2025-04-06T03:00:00+01:00", "2025-04-07T02:30:00+01:00"],
     );
-    // Turkey stayed in summer time, North Korea took half an hour and gave it back.
+    // Turkey stayed on summer time, and North Korea set its clocks forward by half an hour.
     check("0 3 * * *", "Europe/Istanbul", "2016-10-30T12:00:00Z", &["2016-10-31T03:00:00+03:00"]);
     check(
         "45 23 * * *",
@@ -266,26 +266,26 @@ fn laws_change_clocks_too() {
         "2018-05-04T12:00:00Z",
         &["2018-05-05T00:00:00+09:00", "2018-05-05T23:45:00+09:00"],
     );
-    // What this release knows, and the one of 2025 did not.
+    // Rules that this release's data contain, but the 2025 data did not.
     check("0 3 * * *", "Africa/Casablanca", "2026-12-18T12:00:00Z", &["2026-12-19T03:00:00+00:00"]);
     check("0 3 * * *", "America/Vancouver", "2026-12-18T12:00:00Z", &["2026-12-19T03:00:00-07:00"]);
 }
 
-/// A leader with other data decided the tick before.
+/// A leader with different time zone data processed the previous tick.
 #[test]
 fn other_data_are_a_change_of_clocks() {
     let (morocco, vancouver) = ("Africa/Casablanca", "America/Vancouver");
-    // Until 2026 Morocco was an hour ahead: its three o'clock was two.
+    // Until 2026 Morocco was an hour ahead of UTC, so 03:00 local time was 02:00 UTC.
     let rows: &[(&str, &str, &str, Option<i32>, &str)] = &[
         ("0 3 * * *", morocco, "2026-12-18T02:00:00Z", Some(3_600), "2026-12-19T03:00:00Z"),
         ("0 2,3 * * *", morocco, "2026-12-18T02:00:00Z", Some(3_600), "2026-12-19T02:00:00Z"),
         ("0 2,3 * * *", morocco, "2026-12-18T02:00:00Z", Some(0), "2026-12-18T03:00:00Z"),
         ("0 */3 * * *", morocco, "2026-12-18T02:00:00Z", Some(3_600), "2026-12-18T03:00:00Z"),
-        // Nobody wrote it down.
+        // The offset was not recorded.
         ("0 3 * * *", morocco, "2026-12-18T02:00:00Z", None, "2026-12-19T03:00:00Z"),
         ("0 0 1 * *", morocco, "2026-11-30T23:00:00Z", None, "2027-01-01T00:00:00Z"),
         ("0 3 * * *", morocco, "2026-12-18T03:00:00Z", None, "2026-12-19T03:00:00Z"),
-        // Vancouver was an hour behind: half past three is over already, by these data.
+        // Vancouver was an hour behind, so 03:30 has already passed according to the new data.
         ("0,30 3 * * *", vancouver, "2026-12-18T11:00:00Z", Some(-8 * 3_600), "2026-12-18T11:00:01Z"),
         ("0,30 3 * * *", vancouver, "2026-12-18T11:00:00Z", None, "2026-12-18T11:00:01Z"),
         ("0,30 3 * * *", vancouver, "2026-12-18T11:30:00Z", None, "2026-12-19T10:00:00Z"),
@@ -317,13 +317,13 @@ fn what_makes_no_sense_says_what_to_do() {
     }
     assert!(said("* * * * *", "Mars/Base").contains("Europe/Vilnius"));
     assert!(said("* * * * *", "europe/vilnius").contains("did you mean Europe/Vilnius"));
-    // The last one: the hour does not exist on any of those days.
+    // In the last expression, the hour does not exist on any matching day.
     for never in ["0 0 30 2 *", "0 0 31 4,6 *", "0 0 31 * +MON#1", "*/30 3 * MAR 0L"] {
         assert!(said(never, "Europe/Vilnius").contains("never matches"), "{never}");
     }
 }
 
-/// Also those that were no good idea.
+/// This includes questionable expressions.
 #[test]
 fn what_the_first_release_accepted_is_accepted() {
     for expression in

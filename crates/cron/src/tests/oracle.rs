@@ -1,5 +1,5 @@
-//! Cron's main loop, as the comments in Debian's cron describe it: it walks over the minutes that pass, and compares what the
-//! clock shows with the *virtual* minute until which it has run everything.
+//! A model of cron's main loop, as described by the comments in Debian's cron. It iterates over elapsed minutes, and compares the
+//! local time with the *virtual* minute up to which all jobs have run.
 
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
@@ -13,11 +13,11 @@ use crate::{Invalid, Ticks};
 
 const YEAR_MIN: i64 = 365 * 24 * 60;
 
-/// Zones, and years in which something becomes of their clocks.
+/// Zones, each with a year in which its offset is of interest.
 const ZONES: [(&str, i16); 16] = [
     ("Europe/Vilnius", 2027),
     ("America/New_York", 2026),
-    // Half an hour, two hours and three.
+    // Changes by half an hour, two hours and three hours.
     ("Australia/Lord_Howe", 2027),
     ("Antarctica/Troll", 2027),
     ("Antarctica/Casey", 2018),
@@ -29,7 +29,7 @@ const ZONES: [(&str, i16); 16] = [
     // Ramadan.
     ("Africa/Casablanca", 2025),
     ("Asia/Gaza", 2027),
-    // Laws.
+    // Permanent changes of the offset, and a zone without changes.
     ("Pacific/Apia", 2011),
     ("Europe/Istanbul", 2016),
     ("Asia/Pyongyang", 2015),
@@ -37,7 +37,7 @@ const ZONES: [(&str, i16); 16] = [
     ("Asia/Kolkata", 2027),
 ];
 
-/// A field, and what it matches, a bit for each value.
+/// A field, with the bit set of the values that it matches.
 #[derive(Clone, Debug)]
 struct Field {
     text: String,
@@ -58,7 +58,7 @@ impl Field {
     }
 }
 
-/// Steps, a range or a list. Lists are of `likely` values.
+/// Generates steps, a range or a list. Lists consist of `likely` values.
 fn field(all: RangeInclusive<i64>, likely: &'static [i64]) -> impl Strategy<Value = Field> {
     let (first, last) = (*all.start(), *all.end());
     let steps = (1..=last).prop_map(move |step| {
@@ -87,12 +87,12 @@ struct Job {
 }
 
 impl Job {
-    /// What `entry.c` calls a wildcard job.
+    /// Returns true for a wildcard job, as defined in `entry.c`.
     fn is_wild(&self) -> bool {
         self.minute.begins_with_star() || self.hour.begins_with_star()
     }
 
-    /// Minutes since 1970, as a clock shows them.
+    /// Returns true if the job matches a local time, given in minutes since 1970.
     fn matches(&self, minute: i64) -> bool {
         if !self.minute.has(minute % 60) || !self.hour.has(minute / 60 % 24) {
             return false;
@@ -105,7 +105,7 @@ impl Job {
         self.month.has(shown.month().into()) && if both { by_day && by_weekday } else { by_day || by_weekday }
     }
 
-    /// The minutes in which it runs, once for each run. `shown` is what the clock shows in each of them.
+    /// Returns the minute of each run. `shown` has the local time of each minute from `start` on.
     fn runs(&self, start: i64, shown: &[i64]) -> Vec<i64> {
         let mut runs = Vec::new();
         let mut done = shown[0];
@@ -116,7 +116,7 @@ impl Job {
                 }
             };
             match shown - done {
-                // Clocks were put ahead: what depends on the time of day runs for every minute that is missing.
+                // Clocks were set forward: a fixed-time job runs for every skipped minute.
                 2..=180 => {
                     run(shown, true);
                     while done < shown {
@@ -124,9 +124,9 @@ impl Job {
                         run(done, false);
                     }
                 }
-                // They were put back: it has run before.
+                // Clocks were set back: a fixed-time job has already run.
                 -179..=0 => run(shown, true),
-                // The next minute, or another calendar.
+                // The next minute, or a correction of the clock.
                 _ => {
                     run(shown, true);
                     run(shown, false);
@@ -154,9 +154,9 @@ fn job() -> impl Strategy<Value = Job> {
 #[derive(Debug)]
 struct Clock {
     zone: &'static str,
-    /// Its first minute since 1970.
+    /// The year's first minute, in minutes since 1970.
     start: i64,
-    /// What clocks show in each of its minutes.
+    /// The local time of each minute of the year.
     shown: Vec<i64>,
 }
 
@@ -169,7 +169,7 @@ impl Clock {
         let zone = TimeZone::tzif(name, data).expect("its data");
         let start = jiff::civil::date(year, 1, 1).to_datetime(jiff::civil::Time::midnight());
         let start = Offset::UTC.to_timestamp(start).expect("near").as_second() / 60;
-        // None of them changes within a quarter of an hour.
+        // Offsets change only on quarter-hour boundaries.
         let shown = (start..start + YEAR_MIN).step_by(15).flat_map(|quarter| {
             let offset = zone.to_offset(Timestamp::from_second(quarter * 60).expect("near")).seconds() / 60;
             (quarter..quarter + 15).map(move |minute| minute + i64::from(offset))
@@ -204,9 +204,9 @@ proptest! {
         };
         let mut before = clock.start as u64 * 60_000;
         for (index, run) in runs.into_iter().enumerate() {
-            // Several in one minute follow each other by a millisecond.
+            // Several runs in one minute are one millisecond apart.
             let tick = (run as u64 * 60_000).max(before + 1);
-            // All around changes of clocks, and some of the others.
+            // Check all ticks near a clock change, and a sample of the others.
             if index % 64 == 0 || clock.changes_near(tick) {
                 let found = ticks.next_after(before);
                 prop_assert_eq!(found, Some(tick), "{:?} after {}", ticks, crate::rfc3339(before));
