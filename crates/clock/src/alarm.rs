@@ -14,13 +14,13 @@ use crate::{BootClock, Clock, Instant};
 pub struct Alarm(TimerFd);
 
 impl Alarm {
-    /// Makes an alarm that is not set.
+    /// Creates a disarmed alarm.
     pub fn new() -> io::Result<Self> {
         let flags = TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK;
         Ok(Self(TimerFd::new(ClockId::CLOCK_BOOTTIME, flags)?))
     }
 
-    /// Sets the time at which the alarm goes off; `None` disarms it.
+    /// Sets the time at which the alarm fires; `None` disarms it.
     pub fn set(&self, at: Option<Instant>) -> io::Result<()> {
         let Some(at) = at else { return Ok(self.0.unset()?) };
         // The timer is set relative to now, because libraries that simulate another date (libfaketime) change absolute times,

@@ -1,10 +1,10 @@
-//! The clock of taskd.
+//! The time source of taskd.
 //!
-//! Every lease, fence and deadline that protects something reads the time here and nowhere else. So a simulation can supply its
-//! own time, and a suspended machine is noticed: [`BootClock`] continues to count while the machine is suspended, unlike
-//! `std::time::Instant` (CLOCK_MONOTONIC).
+//! Every lease, fence and safety-critical deadline reads the time from this crate. A simulation can therefore supply its own
+//! time, and a suspend is detected: [`BootClock`] continues to count while the machine is suspended, unlike `std::time::Instant`
+//! (`CLOCK_MONOTONIC`).
 //!
-//! Waiting is done with `tokio::time`; *deciding whether something is still allowed* is done with a [`Clock`].
+//! Use `tokio::time` to wait, and a [`Clock`] to *decide whether an action is still allowed*.
 
 mod alarm;
 mod backoff;
@@ -69,14 +69,14 @@ pub struct WallMs(pub u64);
 
 /// A source of time, which tests and simulations can replace.
 pub trait Clock: Debug + Send + Sync {
-    /// Returns the present instant, which never goes back and also advances while the machine is suspended.
+    /// Returns the current instant, which never decreases and also advances while the machine is suspended.
     fn now(&self) -> Instant;
 
-    /// Returns the present date and time, for display and records only, because the wall clock can jump.
+    /// Returns the current date and time, for display and records only, because the wall clock can jump.
     fn wall(&self) -> WallMs;
 }
 
-/// A clock that all components of a node share, so that a test can replace it for all of them at once.
+/// A clock that all components of a node share, so that a test can replace it in one place.
 pub type SharedClock = Arc<dyn Clock>;
 
 /// The machine's boot-time clock (`CLOCK_BOOTTIME`), which production code uses.
@@ -84,7 +84,7 @@ pub type SharedClock = Arc<dyn Clock>;
 pub struct BootClock;
 
 impl BootClock {
-    /// Returns this clock in the form in which components share it.
+    /// Returns this clock as a `SharedClock`.
     pub fn shared() -> SharedClock {
         Arc::new(Self)
     }
@@ -103,7 +103,7 @@ impl Clock for BootClock {
     }
 }
 
-/// A clock for tests that stands still until the test moves it.
+/// A clock for tests that advances only when the test advances it.
 #[derive(Clone, Debug, Default)]
 pub struct ManualClock(Arc<AtomicU64>);
 
@@ -124,8 +124,7 @@ impl Clock for ManualClock {
     }
 }
 
-/// A clock for tests that follows `tokio::time`. If the runtime's time is paused, this clock stands still, and it jumps when that
-/// time is advanced.
+/// A clock for tests that follows `tokio::time`, including when the runtime's time is paused or advanced.
 #[cfg(feature = "tokio")]
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock(tokio::time::Instant);
