@@ -1,8 +1,8 @@
 //! Shared parts of every component's life cycle.
 //!
 //! A component is a typestate (`Runner<Booting>`, `Runner<Running>` …) around one owner loop. [`OwnerLoop`] starts that loop and
-//! ends it within a deadline. [`StallDetector`] reports tasks of the component that block their thread to a watchdog outside of
-//! the runtime. [`Progress`] tells slow work from work that hangs.
+//! terminates it within a deadline. [`StallDetector`] reports tasks of the component that block their thread to a watchdog
+//! outside of the runtime. [`Progress`] distinguishes slow work from hung work.
 
 mod mutex;
 mod owner;

@@ -4,8 +4,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::StallDetector;
 
-/// Handle to the owner loop of a component, which is the running task that owns the component's state. Only this handle can end
-/// the loop. Dropping the handle aborts it.
+/// Handle to the owner loop of a component, which is the running task that owns the component's state. Only this handle can
+/// terminate the loop. Dropping the handle aborts it.
 #[derive(Debug)]
 pub struct OwnerLoop<R> {
     /// Contains only the loop's task. It is a set because a `JoinSet` aborts its tasks when it is dropped.
@@ -14,12 +14,12 @@ pub struct OwnerLoop<R> {
     clock: SharedClock,
 }
 
-/// Result of ending an owner loop.
+/// The result of joining an owner loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended<R> {
     /// The loop returned this report in time.
     Reported(R),
-    /// The loop panicked or was aborted, for the reason in this text.
+    /// The loop panicked or was aborted, for the given reason.
     Crashed(String),
     /// The loop was still running at the deadline and was aborted.
     Overdue,
@@ -41,7 +41,7 @@ impl<R> Ended<R> {
 }
 
 impl<R: Send + 'static> OwnerLoop<R> {
-    /// Starts `run` as the component's loop. The stall detector notices if the loop blocks its thread.
+    /// Starts `run` as the component's loop. The stall detector detects if the loop blocks its thread.
     pub fn start(
         stalls: StallDetector,
         clock: SharedClock,
@@ -57,13 +57,12 @@ impl<R: Send + 'static> OwnerLoop<R> {
         self.stalls.phase(phase, self.clock.now());
     }
 
-    /// Returns true if the loop has returned or crashed. Its report is discarded, so call this only before asking it to end.
+    /// Returns true if the loop has returned or crashed. Its report is discarded, so call this only before requesting a stop.
     pub fn has_ended(&mut self) -> bool {
         self.task.try_join_next().is_some() || self.task.is_empty()
     }
 
-    /// Waits until the loop has ended, and aborts it at the deadline. The caller must have asked the loop to end before, because
-    /// this function does not.
+    /// Waits until the loop has exited, and aborts it at the deadline. The caller must already have requested the loop to stop.
     ///
     /// # Cancel safety
     /// Cancel safe: call it again to continue waiting, or drop the loop to abort it.
@@ -79,8 +78,8 @@ impl<R: Send + 'static> OwnerLoop<R> {
         }
     }
 
-    /// Waits until an aborted loop is gone, so that nothing of it acts any more. Has no deadline of its own, because a loop that blocks
-    /// its thread is never gone: the caller's stop is aborted then, and what the loop may still do stays fenced.
+    /// Waits until an aborted loop has terminated and can no longer act. There is no deadline, because a loop that blocks its
+    /// thread never terminates: the caller's stop is then aborted, and the loop's remaining actions stay fenced.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -1,10 +1,10 @@
-//! Progress of long work, so that its deadline ends work that hangs, and not work that is slow.
+//! Progress of long-running work, so that a deadline aborts only hung work and not slow work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts the steps of one piece of work. Clones count together. The work calls [`step`](Self::step); whoever has set its
-/// deadline sees from [`steps`](Self::steps) whether it gets on.
+/// Counts the steps of one piece of work. Clones share the count. The work calls [`step`](Self::step), and the owner of its
+/// deadline reads [`steps`](Self::steps) to check that it is making progress.
 #[derive(Clone, Debug, Default)]
 pub struct Progress(Arc<AtomicU64>);
 

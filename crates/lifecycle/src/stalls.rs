@@ -1,8 +1,8 @@
 //! Detection of components that block a thread, from outside of the runtime.
 //!
-//! An abort takes effect only at await points. So nothing inside the runtime can end a component that blocks its thread, while
-//! the ZooKeeper client continues to ping and keeps the session alive. The outage that this design answers happened in this way.
-//! A thread outside of the runtime must detect the stall and name the component.
+//! An abort takes effect only at await points, so nothing inside the runtime can terminate a component that blocks its thread.
+//! Meanwhile the ZooKeeper client continues to ping and keeps the session alive, which prevents a failover. A thread outside of
+//! the runtime must therefore detect the stall and name the component.
 //!
 //! ```text
 //!  a component's task ── Watched::poll ──▶ count is odd ─▶ the task's own poll ─▶ count is even
@@ -25,7 +25,7 @@ use failpoints::Failpoints;
 
 use crate::Mutex;
 
-/// Notices if one of a component's tasks blocks its thread. Cheap to clone. The default value has no component's name, and no
+/// Detects if one of a component's tasks blocks its thread. Cheap to clone. The default value has no component name, and no
 /// watchdog checks it.
 #[derive(Clone, Default)]
 pub struct StallDetector(Arc<Inner>);
@@ -44,7 +44,7 @@ struct State {
     phase: &'static str,
     phase_since: Option<Instant>,
     tasks: Vec<Seen>,
-    /// Length of the list of tasks at which ended tasks are removed from it.
+    /// Length of the task list at which finished tasks are pruned.
     prune_at: usize,
 }
 
@@ -77,7 +77,7 @@ pub struct Blocked {
     pub phase_for: Duration,
     /// Name of the task that blocks the thread.
     pub what: &'static str,
-    /// Time for which the thread has been blocked at least: since the first check that found it in this poll.
+    /// Lower bound on the time for which the thread has been blocked, measured from the first check that observed this poll.
     pub blocked_for: Duration,
 }
 
@@ -117,13 +117,13 @@ impl StallDetector {
         }
     }
 
-    /// Wraps a future so that this detector notices a poll that blocks. `what` names the future in messages.
+    /// Wraps a future so that this detector detects a poll that blocks. `what` names the future in messages.
     pub fn watch<F: Future>(&self, what: &'static str, future: F) -> Watched<F> {
         let count = Arc::new(AtomicU64::new(0));
         let seen = Seen { what, count: Arc::downgrade(&count), inside: None };
         let mut state = self.0.state.lock();
-        // Ended tasks are removed when the list has doubled. So its length is bounded by the number of live tasks, and the cost
-        // per new task is constant.
+        // Finished tasks are pruned when the list has doubled, so its length is proportional to the number of live tasks, and the
+        // amortized cost per new task is constant.
         if state.tasks.len() >= state.prune_at {
             state.tasks.retain(|seen| seen.count.strong_count() > 0);
             state.prune_at = (state.tasks.len() * 2).max(16);
@@ -168,8 +168,8 @@ impl StallDetector {
         self.0.component
     }
 
-    /// Remembers for how long the component has blocked a thread. Whoever calls [`check`](Self::check) decides this, because the
-    /// whole process may have been paused.
+    /// Records the time for which the component has blocked a thread. The caller of [`check`](Self::check) determines it, because
+    /// the whole process may have been paused.
     pub fn note_blocked(&self, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.0.longest_us.fetch_max(us, Ordering::Relaxed);
@@ -180,8 +180,8 @@ impl StallDetector {
         Duration::from_micros(self.0.longest_us.swap(0, Ordering::Relaxed))
     }
 
-    /// Forgets all polls that earlier checks have seen in progress. Needed after the checks themselves were delayed, because a
-    /// long poll then does not prove that the component blocks.
+    /// Discards the polls that earlier checks have observed in progress. Call this after the checks themselves were delayed,
+    /// because a long poll then does not prove that the component blocks.
     pub fn forget(&self) {
         for seen in &mut self.0.state.lock().tasks {
             seen.inside = None;
@@ -190,7 +190,7 @@ impl StallDetector {
 }
 
 pin_project_lite::pin_project! {
-    /// A future that tells its [`StallDetector`] when each of its polls begins and ends.
+    /// A future that reports the start and the completion of each poll to its [`StallDetector`].
     #[must_use = "futures do nothing unless polled"]
     pub struct Watched<F> {
         #[pin]
@@ -211,7 +211,7 @@ impl<F: Future> Future for Watched<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
-        // A guard, so that a poll that panics also counts as ended.
+        // The guard makes a poll that panics count as completed too.
         struct Leave<'a>(&'a AtomicU64);
         impl Drop for Leave<'_> {
             fn drop(&mut self) {
