@@ -1,4 +1,4 @@
-//! Checks of a machine's graph. Every error points at the code concerned and names the remedy.
+//! Checks of a machine's graph. Every error points at the offending code and suggests a fix.
 
 use quote::ToTokens;
 
@@ -21,7 +21,7 @@ impl Findings {
         }
     }
 
-    /// Returns the collected errors. If there are none, returns an error that says that `module` declares no machine.
+    /// Returns the collected errors or, if there are none, the error that `module` declares no machine.
     pub(crate) fn into_error(self, module: &syn::Ident) -> syn::Error {
         self.0.unwrap_or_else(|| syn::Error::new_spanned(module, "this module declares no machine"))
     }
@@ -120,7 +120,7 @@ mod tests {
 
     use crate::{check, parse};
 
-    /// All findings of a module with phases `A`, `B`, `C` and these edges, given as `from name to`.
+    /// Returns all errors for a module with the phases `A`, `B`, `C` and these edges, given as `from name to`.
     fn findings(initial: &str, terminal: &[&str], edges: &[(&str, &str, &str)]) -> Vec<String> {
         let ident = |name: &str| syn::Ident::new(name, proc_macro2::Span::call_site());
         let (initial, terminal) = (ident(initial), terminal.iter().map(|name| ident(name)));

@@ -106,7 +106,7 @@ fn refusal(machine: &Machine, family: &Family<'_>, phase: PhaseIndex) -> TokenSt
     }
 }
 
-/// Returns the name of the trait whose error message refuses a call in the phase `from`, such as `StopFromBooting`.
+/// Returns the name of the trait whose error message rejects a call in the phase `from`, such as `StopFromBooting`.
 fn bound_name(family: &Family<'_>, from: &Ident) -> Ident {
     let words = family.name.to_string();
     let words = words.trim_start_matches("r#").split('_').map(|word| {

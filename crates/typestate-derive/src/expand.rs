@@ -137,7 +137,7 @@ fn phases(machine: &Machine) -> TokenStream {
     }
 }
 
-/// Generates constants that describe the machine for programs and documentation: the list of its edges, and its diagram.
+/// Generates constants that describe the machine for code and documentation: the list of its edges, and its diagram.
 fn graph(machine: &Machine) -> TokenStream {
     let Machine { ident, vis, .. } = machine;
     let edges = machine.edges.iter().map(|edge| {
@@ -181,7 +181,7 @@ fn methods(machine: &Machine, item: &ItemStruct) -> TokenStream {
     let param = item.generics.type_params().next().map(|param| &param.ident);
     quote! {
         impl #impl_generics #ident #ty_generics #filter {
-            /// Returns the machine's present phase as a runtime value.
+            /// Returns the machine's current phase as a runtime value.
             #[must_use]
             #vis fn phase_id(&self) -> PhaseId {
                 <#param as Phase>::ID
@@ -190,8 +190,8 @@ fn methods(machine: &Machine, item: &ItemStruct) -> TokenStream {
     }
 }
 
-/// Generates code that does not compile if the machine implements `Drop`, also if that impl is outside of the module, where the
-/// macro cannot see it. The compiler's message then names the remedy.
+/// Generates code that fails to compile if the machine implements `Drop`, even outside of the module, where the macro cannot see
+/// the impl. The compiler's message then suggests the fix.
 fn no_drop(machine: &Machine, item: &ItemStruct) -> TokenStream {
     let ident = &machine.ident;
     let (impl_generics, ty_generics, filter) = item.generics.split_for_impl();

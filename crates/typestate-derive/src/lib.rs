@@ -1,9 +1,9 @@
 //! State machines whose phases are types: declared once, drawn as a diagram, and checked by the compiler.
 //!
-//! A *phase* is a type that owns what exists only in that phase; an *edge* is a method that takes the machine by value and
-//! returns it in the next phase, or a failure that has already unwound what it had started. What cannot be done in a phase is
-//! then not a case to handle but a program that does not compile: a runner that is still booting has no `stop`, so a boot that
-//! stops its own owner cannot be written.
+//! A *phase* is a type that owns the state that exists only in that phase. An *edge* is a method that takes the machine by value
+//! and returns it in the next phase, or returns a failure after undoing its partial work. An operation that is invalid in a phase
+//! is then a compile error instead of a case to handle: a runner that is still booting has no `stop`, so a boot cannot stop its
+//! own owner.
 //!
 //! # Example
 //!
@@ -99,22 +99,22 @@
 //! # Ok::<(), NoSlots>(())
 //! ```
 //!
-//! # What the module gains
+//! # Generated items
 //!
-//! | item | what it is |
+//! | Item | Description |
 //! |---|---|
 //! | `trait Phase` | sealed; bounds the machine's parameter; `const ID: PhaseId`. A generic impl reads `impl<P: Phase> .. for Runner<P>` |
 //! | `enum PhaseId` | the phases as values: `ALL`, `as_str()`, `is_terminal()`, `Display`, comparisons and `Hash` |
-//! | `Machine::phase_id(&self)` | the phase a machine is in, as a value |
+//! | `Machine::phase_id(&self)` | the machine's current phase, as a value |
 //! | `struct Edge`, `EDGES` | the edges as data: `name`, `from`, `to`, `fails` |
 //! | `MERMAID` | the graph as a `stateDiagram-v2`, also in the documentation of the machine |
 //! | `#[must_use]` | on the machine and on its edges, with a message |
 //!
-//! They have the visibility of the machine. The names `__sealed` and `__edges` are taken too.
+//! These items have the visibility of the machine. The names `__sealed` and `__edges` are also reserved.
 //!
-//! # What the compiler says
+//! # Compiler errors
 //!
-//! An edge taken from a phase that it does not leave:
+//! Calling an edge in the wrong phase yields:
 //!
 //! ```text
 //! error[E0277]: `Runner` cannot `stop` from phase `Booting`
@@ -127,31 +127,31 @@
 //!    = note: edges out of Stopped: none (terminal phase)
 //! ```
 //!
-//! A machine used after its transition is E0382, "use of moved value", which points at the edge that took it. A function that is
-//! not an edge and belongs to another phase is E0599, which names the phases that have it.
+//! Using a machine after its transition is E0382, "use of moved value", which points at the edge that consumed it. Calling a
+//! function that is not an edge in the wrong phase is E0599, which names the phases that have it.
 //!
-//! The first of these needs a method to exist in every phase, so phases that an edge does not leave get a hidden one with a bound
-//! that nothing meets. Its one cost: `Runner::stop` as a path is ambiguous; write `Runner::<Running>::stop`, or call it as a
-//! method.
+//! The first message requires the method to exist in every phase, so phases that an edge does not leave get a hidden method with
+//! an unsatisfiable bound. As a result, the path `Runner::stop` is ambiguous; write `Runner::<Running>::stop`, or use a method
+//! call.
 //!
-//! # What expansion rejects
+//! # Rejected declarations
 //!
-//! - a phase that no path of edges reaches, a dead end that is not terminal, a cycle that no terminal phase can be reached from,
-//!   an edge out of a terminal phase;
+//! - an unreachable phase, a dead end that is not terminal, a cycle from which no terminal phase can be reached, an edge out of a
+//!   terminal phase;
 //! - an edge that does not take `self` by value, or whose return type is not the declared one (written out, without an alias);
 //! - a public function that takes `self` and returns another phase without being declared an edge;
 //! - an unknown phase, two edges of one name out of one phase, a generic phase, `#[cfg]` on the machine, a phase or an edge;
-//! - no machine or two machines in the module, a machine with other than one parameter;
+//! - no machine or two machines in the module, a machine without exactly one parameter;
 //! - `Drop` for the machine.
 //!
-//! The module is written inline, since a macro does not see into another file; a long body may well be a function elsewhere that
-//! the edge calls. An edge has one target. Where a step can end in two phases, branch before it, and declare an edge for each.
+//! The module must be inline, because a macro cannot read another file; an edge with a long body can call a function elsewhere.
+//! An edge has one target. If a step can lead to two phases, branch before it and declare an edge for each.
 //!
 //! # `Drop` belongs on an inner guard
 //!
-//! An edge moves fields out of `self`, and a type with a `Drop` impl cannot be moved out of (E0509). It would also run in the
-//! middle of every transition. So the machine cannot implement `Drop`, in this module or another; a field can: a guard that is
-//! idempotent (`Option::take`), never blocks, and cleans up only what is still there.
+//! An edge moves fields out of `self`, which is not allowed for a type that implements `Drop` (E0509). The destructor would also
+//! run during every transition. The machine therefore cannot implement `Drop` in any module, but a field can: use a guard that is
+//! idempotent (`Option::take`), never blocks, and cleans up only the remaining resources.
 //!
 //! ```
 //! struct Abort(Option<std::thread::JoinHandle<()>>);
@@ -166,13 +166,13 @@
 //! # drop(Abort(Some(std::thread::spawn(|| ()))));
 //! ```
 //!
-//! # Where typestate ends
+//! # Limits of typestate
 //!
-//! A phase as a type says what *this process may do with a value it owns*. It ends at the RPC edge, and at everything that others
-//! change: a peer's phase, a role that a coordination service grants and takes away, a session that expires. Those are runtime
-//! values: publish a [`PhaseId`](#what-the-module-gains) or an enum of your own through a watch channel, and let the owner of the
-//! machine decide which edge to take. An owner that holds "a machine in some phase" keeps an enum with one variant per phase,
-//! each holding its typed value.
+//! A phase type describes what *this process may do with a value that it owns*. It does not extend across RPC, or to state that
+//! others change: a peer's phase, a role that a coordination service grants and revokes, a session that expires. Those are
+//! runtime values: publish a [`PhaseId`](#generated-items) or your own enum through a watch channel, and let the owner of the
+//! machine decide which edge to take. To store a machine in any phase, use an enum with one variant per phase, each containing
+//! the typed value.
 
 mod args;
 mod check;
@@ -186,7 +186,7 @@ mod syntax;
 use proc_macro::TokenStream;
 
 /// Turns a module into a machine: reads the attributes `#[machine(..)]`, `#[phase]` and `#[edge(..)]` in it, checks the graph
-/// that they declare, and adds the items listed in [the crate's documentation](crate#what-the-module-gains).
+/// that they declare, and adds the items listed in [the crate's documentation](crate#generated-items).
 ///
 /// - `#[machine(initial = Phase, terminal = [Phase, ..])]` on the struct, whose only parameter is the phase;
 /// - `#[phase]` on each phase, a struct or an enum;

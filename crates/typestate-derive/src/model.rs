@@ -1,4 +1,4 @@
-//! The declared machine: its phases and edges, and their places in the module.
+//! The declared machine: its phases and edges, and their positions in the module.
 
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::ToTokens;
@@ -30,7 +30,7 @@ pub(crate) struct Edge {
     pub(crate) from: PhaseIndex,
     pub(crate) to: PhaseIndex,
     pub(crate) fails: Option<Type>,
-    /// Place of the edge's function: the index of its impl block in the module, and its own index in that block.
+    /// Position of the edge's function: the index of its impl block in the module, and its own index in that block.
     pub(crate) place: (usize, usize),
     pub(crate) signature: Signature,
 }
@@ -97,7 +97,7 @@ impl Edge {
     }
 }
 
-/// Formats tokens as a person would write them. The compiler's own format depends on the spacing of the source, so it cannot be
+/// Formats tokens with normalized spacing. The compiler's own format depends on the spacing of the source, so it cannot be
 /// compared.
 pub(crate) fn text(tokens: impl ToTokens) -> String {
     fn write(out: &mut String, tokens: TokenStream) {

@@ -43,7 +43,7 @@ struct Head {
     args: MachineArgs,
 }
 
-/// An `#[edge(..)]` attribute that was removed from a function, and the place of that function in the module.
+/// An `#[edge(..)]` attribute that was removed from a function, and the position of that function in the module.
 struct Mark {
     item: usize,
     function: usize,

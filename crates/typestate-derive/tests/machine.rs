@@ -1,4 +1,4 @@
-//! What a user of the macro sees at run time: methods, data about the graph, futures that are `Send` when the body's is.
+//! Runtime behavior of the generated code: methods, graph data, and futures that are `Send` if the body is.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -19,24 +19,24 @@ pub mod runner {
         phase: P,
     }
 
-    /// Being booted.
+    /// The runner is starting.
     #[phase]
     #[derive(Debug)]
     pub struct Booting;
 
-    /// Executing.
+    /// The runner executes tasks.
     #[phase]
     #[derive(Debug)]
     pub struct Running {
         tasks: Vec<u32>,
     }
 
-    /// Finishing what runs.
+    /// The runner finishes its running tasks.
     #[phase]
     #[derive(Debug)]
     pub struct Draining(usize);
 
-    /// Done.
+    /// The runner has stopped.
     #[phase]
     #[derive(Debug)]
     pub struct Stopped {
@@ -44,16 +44,16 @@ pub mod runner {
     }
 
     impl Runner<Booting> {
-        /// A runner that has started nothing.
+        /// Creates a runner that has not started.
         pub fn new(name: &str) -> Self {
             Self { name: name.to_owned(), phase: Booting }
         }
 
-        /// Starts it.
+        /// Starts the runner.
         ///
         /// # Errors
         ///
-        /// When there is no room.
+        /// Fails if there is no room.
         #[edge(to = Running, fails = BootFailure)]
         pub async fn boot<T: Into<u32>>(
             self,
@@ -67,25 +67,25 @@ pub mod runner {
     }
 
     impl Runner<Running> {
-        /// The tasks that run.
+        /// Returns the running tasks.
         pub fn tasks(&self) -> &[u32] {
             &self.phase.tasks
         }
 
-        /// Takes one more.
+        /// Accepts another task.
         #[edge(to = Running)]
         pub fn accept(mut self, task: u32) -> Self {
             self.phase.tasks.push(task);
             self
         }
 
-        /// Accepts nothing more.
+        /// Stops accepting tasks.
         #[edge(to = Draining)]
         pub fn next(self) -> Runner<Draining> {
             Runner { name: self.name, phase: Draining(self.phase.tasks.len()) }
         }
 
-        /// Drops what runs.
+        /// Aborts the running tasks.
         #[edge(to = Stopped)]
         pub async fn stop(self, why: &str) -> Runner<Stopped> {
             let report = format!("{}: {} aborted, {why}", self.name, self.phase.tasks.len());
@@ -94,7 +94,7 @@ pub mod runner {
     }
 
     impl Runner<Draining> {
-        /// Waits for the rest.
+        /// Waits for the remaining tasks.
         #[edge(to = Stopped)]
         pub fn next(self) -> Runner<Stopped> {
             let report = format!("{}: {} finished", self.name, self.phase.0);
@@ -110,7 +110,7 @@ pub mod runner {
     }
 
     impl Runner<Stopped> {
-        /// What happened.
+        /// Returns the shutdown report.
         pub fn into_report(self) -> String {
             self.phase.report
         }
@@ -170,7 +170,7 @@ mod local {
     }
 }
 
-/// Why a boot failed: the room that was left.
+/// A failed boot, with the room that was left.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BootFailure(usize);
 
