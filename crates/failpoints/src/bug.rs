@@ -37,13 +37,14 @@ bugs! {
     WatchNotRearmed = "watch-not-rearmed",
     /// A segment of the task log is written without a check that the segment before it exists.
     NoChainCheck = "no-chain-check",
-    /// An outgoing leader deletes the znode `leader` before its own work as leader has ended.
+    /// An outgoing leader deletes the znode `leader` before it has stopped acting as leader.
     EarlyDelete = "early-delete",
-    /// A write to ZooKeeper that is executed after its caller has given up is not undone.
+    /// A write to ZooKeeper that is executed after its caller has abandoned it is not undone.
     UndoForgotten = "undo-forgotten",
-    /// A ZooKeeper session is closed, so that other nodes take over at once, although processes of this node may still run.
+    /// A ZooKeeper session is closed, so that other nodes take over immediately, although processes of this node may still run.
     CloseOnAbandon = "close-on-abandon",
-    /// The new holder of a virtual IP service adds the addresses at once, without waiting for the previous holder to lose them.
+    /// The new holder of a virtual IP service adds the addresses immediately, without waiting for the previous holder to lose
+    /// them.
     NoTakeoverGrace = "no-takeover-grace",
     /// The new holder of a virtual IP service waits for its own configured grace period, instead of the one that the previous
     /// holder recorded.
@@ -53,19 +54,19 @@ bugs! {
     RefreshUnproved = "refresh-unproved",
     /// A virtual IP service is released while its addresses are still on the interface.
     ReleaseBeforeRemoval = "release-before-removal",
-    /// Virtual IP addresses stay on the interface after the session or the lease has ended.
+    /// Virtual IP addresses stay on the interface after the session or the lease has expired.
     KeepOnWithoutSession = "keep-on-without-session",
-    /// A cancelled task releases its locks before its processes are gone.
+    /// A canceled task releases its locks before its processes have exited.
     EarlyUnlock = "early-unlock",
-    /// A request is answered before the change that it has caused is committed, so a crash can undo what was confirmed.
+    /// A request is acknowledged before its change is committed, so a crash can undo a confirmed change.
     AckUncommitted = "ack-uncommitted",
-    /// A new leader processes the latest ticks of a schedule again, and creates tasks with other ids.
+    /// A new leader processes the latest ticks of a schedule again, and creates tasks with different IDs.
     TickTwice = "tick-twice",
     /// An attempt that failed because of a fault of its node uses up one of the task's retries.
     ChargeNodeFaults = "charge-node-faults",
-    /// A leader stays in office although another candidate reaches more members.
+    /// A leader does not step down although another candidate reaches more members.
     IgnoreUnreachable = "ignore-unreachable",
-    /// A leader stays in office although its log does not commit and another candidate can use ZooKeeper.
+    /// A leader does not step down although its log does not commit and another candidate can use ZooKeeper.
     IgnoreStall = "ignore-stall",
     /// A node is a candidate although the other members deny its certificate, or require TLS that it lacks.
     IgnoreTlsState = "ignore-tls-state",
@@ -73,7 +74,7 @@ bugs! {
     KeepUnconfirmedStarts = "keep-unconfirmed-starts",
     /// A node that cannot be given work continues to get tasks.
     NoQuarantine = "no-quarantine",
-    /// Each new leader restarts the fence of a silent node.
+    /// Each new leader restarts the fence of an unresponsive node.
     RestartFence = "restart-fence",
     /// The status is healthy although commits are stalled or members are unreachable.
     HideStall = "hide-stall",
@@ -82,8 +83,8 @@ bugs! {
 }
 
 impl Bug {
-    /// The first 18 bugs of [`Bug::EVERY`]. This array never grows, because its length is part of its type and existing programs
-    /// rely on that. Use `EVERY` to get the newer bugs too.
+    /// The first 18 bugs of [`Bug::EVERY`]. This array never grows, because its length is part of its type and existing code
+    /// relies on it. Use `EVERY` to get the newer bugs too.
     pub const ALL: [Self; 18] = match Self::EVERY.first_chunk() {
         Some(first) => *first,
         None => panic!("`EVERY` only grows"),

@@ -1,10 +1,10 @@
-//! Failpoints of a product build: no state, and no effect.
+//! Failpoints of a production build: no state, and no effect.
 
 use clock::Instant;
 
 use crate::{Bug, HISTORY_VAR, SPEC_VAR, SpecError};
 
-/// Failpoints of a product build, which can inject nothing.
+/// Failpoints of a production build, which can inject nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Failpoints;
 
@@ -22,8 +22,8 @@ impl Failpoints {
         if spec.trim().is_empty() { Ok(Self) } else { Err(SpecError::Unarmed) }
     }
 
-    /// Checks that the environment asks for no faults and no history, because this build has neither. Without this check, a test
-    /// could pass without the faults that it asks for.
+    /// Checks that the environment requests no faults and no history, because this build supports neither. Without this check, a
+    /// test could pass without the faults that it requests.
     ///
     /// # Errors
     /// Fails if the environment contains a specification or a path for the history.
@@ -52,7 +52,7 @@ impl Failpoints {
     #[inline(always)]
     pub const fn pass(&self, _point: &'static str) {}
 
-    /// Returns at once in this build.
+    /// Returns immediately in this build.
     #[inline(always)]
     pub async fn hold(&self, _point: &'static str) {}
 

@@ -30,7 +30,8 @@ struct State {
     passed: BTreeMap<String, u64>,
     polls: BTreeMap<&'static str, u64>,
     stop: Option<Arc<dyn Fn() + Send + Sync>>,
-    /// True if the specification has asked for the node's stop already. [`Failpoints::on_stop`] then calls its callback at once.
+    /// True if the specification has already triggered the node's stop. [`Failpoints::on_stop`] then calls its callback
+    /// immediately.
     stop_due: bool,
     facts: Vec<String>,
     file: Option<File>,
@@ -113,8 +114,7 @@ impl Failpoints {
         self.injects(bug)
     }
 
-    /// Marks a place in blocking code where a test can inject a fault. Blocks the thread if the specification says so for
-    /// `point`.
+    /// Marks a point in blocking code where a test can inject a fault. Blocks the thread if that is specified for `point`.
     pub fn pass(&self, point: &'static str) {
         let Some(inner) = &self.0 else { return };
         match inner.due(point) {
@@ -127,11 +127,11 @@ impl Failpoints {
         }
     }
 
-    /// Marks a place in async code where a test can inject a fault. Blocks the thread or delays the future if the specification
-    /// says so for `point`.
+    /// Marks a point in async code where a test can inject a fault. Blocks the thread or delays the future if that is specified
+    /// for `point`.
     ///
     /// # Cancel safety
-    /// A call that is cancelled while it waits still counts as one passing of the point.
+    /// A call that is canceled while it waits still counts as one hit of the point.
     pub async fn hold(&self, point: &'static str) {
         let Some(inner) = &self.0 else { return };
         match inner.due(point) {
@@ -152,7 +152,7 @@ impl Failpoints {
         let line = format!("{} {}", now.as_nanos(), fact());
         let mut state = inner.state();
         if let Some(file) = &mut state.file {
-            // Ignored: a test that cannot write its history finds it too short.
+            // The error is ignored, because the test will find that the history is incomplete.
             let _ = file.write_all(format!("{line}\n").as_bytes());
         }
         if state.facts.len() < HISTORY_MAX {
@@ -165,8 +165,8 @@ impl Failpoints {
         self.0.is_some()
     }
 
-    /// Sets the function that stops the node when the specification asks for it (`stop:quorum@17`). Calls it at once if that has
-    /// happened already.
+    /// Sets the function that stops the node when the specification triggers a stop (`stop:quorum@17`). Calls it immediately if
+    /// that has already happened.
     pub fn on_stop(&self, request: impl Fn() + Send + Sync + 'static) {
         let Some(inner) = &self.0 else { return };
         let request = Arc::new(request);
@@ -180,7 +180,7 @@ impl Failpoints {
         }
     }
 
-    /// Counts a poll of the future of `component`, and requests the node's stop if the specification says so for this poll.
+    /// Counts a poll of the future of `component`, and requests the node's stop if that is specified for this poll.
     pub fn polled(&self, component: &'static str) {
         let Some(inner) = &self.0 else { return };
         let request = {
@@ -215,7 +215,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts that the code passes `point`, and returns the fault that the specification selects for this time.
+    /// Counts a hit of `point`, and returns the fault that the specification selects for this hit.
     fn due(&self, point: &str) -> Option<Action> {
         if !self.points.iter().any(|(name, ..)| name == point) {
             return None;

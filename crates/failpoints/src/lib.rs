@@ -1,24 +1,24 @@
 //! Failpoints: faults that tests enable inside of the production code.
 //!
-//! A test suite that always passes proves little. An injected *bug* ([`Bug`]) disables one protection, and the suite must detect
-//! it. At a *point* ([`Failpoints::pass`], [`Failpoints::hold`]), a component can be made to hang or to wait. The *history*
+//! An injected *bug* ([`Bug`]) disables one protection, to verify that the test suite detects it. At a *point*
+//! ([`Failpoints::pass`], [`Failpoints::hold`]), a component can be made to hang or to wait. The *history*
 //! ([`Failpoints::record`]) lists facts for a checker that runs after the test.
 //!
-//! **Invariant** without the cargo feature `enabled`, which only dev-dependencies enable, [`Failpoints`] is a type without size,
-//! all of its methods are empty, and [`Failpoints::injects`] is `false` at compile time. So a product build cannot inject
-//! anything, and refuses a specification.
+//! **Invariant:** without the cargo feature `enabled`, which only dev-dependencies enable, [`Failpoints`] is a zero-sized type,
+//! all of its methods are empty, and [`Failpoints::injects`] is `false` at compile time. A production build therefore cannot
+//! inject anything, and rejects a specification.
 //!
 //! A specification is a list of items, separated by `;`:
 //!
-//! | item | effect |
+//! | Item | Effect |
 //! |---|---|
 //! | `plant:no-lease` | injects the bug `no-lease` |
-//! | `wedge:runner.run` | blocks the thread that passes the point `runner.run` for ever |
+//! | `wedge:runner.run` | blocks the thread that reaches the point `runner.run` forever |
 //! | `block:runner.boot=3s` | blocks the thread for this time (`ms` or `s`) |
-//! | `hold:dispatcher.recover=2s` | delays the future that passes the point by this time; without a time, for ever |
+//! | `hold:dispatcher.recover=2s` | delays the future that reaches the point by this time; without a time, forever |
 //! | `stop:quorum@17` | requests the node's stop at the 17th poll of the component `quorum` |
 //!
-//! `@N` after a point selects its N-th passing; the default is the first.
+//! `@N` after a point selects its Nth hit; the default is the first.
 
 mod bug;
 #[cfg(any(test, not(feature = "enabled")))]
@@ -47,7 +47,7 @@ pub const HISTORY_VAR: &str = "TASKD_FAILPOINTS_HISTORY";
 /// Error for a specification that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// Faults or a history were asked for, but this is a product build, which has neither.
+    /// Faults or a history were requested, but this is a production build, which supports neither.
     #[error(
         "{SPEC_VAR} and {HISTORY_VAR} are for tests, and this build does not support fault injection: \
          unset them"

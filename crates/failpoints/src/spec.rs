@@ -8,11 +8,11 @@ use crate::{Bug, SpecError};
 /// [`Failpoints::hold`](crate::Failpoints::hold).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Blocks the thread for ever, like a component that hangs.
+    /// Blocks the thread forever, like a component that hangs.
     Wedge,
     /// Blocks the thread for this time.
     Block(Duration),
-    /// Delays the future by this time, or for ever if no time is given.
+    /// Delays the future by this time, or forever if no time is given.
     Hold(Option<Duration>),
 }
 
