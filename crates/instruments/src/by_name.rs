@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 
 use crate::Durations;
 
-/// Value of a label under which everything is counted that comes after the last free name.
+/// The label value under which all names beyond the limit are counted.
 pub const OTHER: &str = "other";
 
 /// Metric that exists once for each value of a label.
@@ -27,19 +27,19 @@ pub trait Series: fmt::Debug + Send + Sync + 'static {
     fn encode_as(&self, name: (&'static str, &str), encoder: &mut MetricEncoder<'_>) -> fmt::Result;
 }
 
-/// Metrics by a label whose values come from users, such as the kind of a task. Cheap to clone: clones count together.
+/// Metrics by a label whose values come from users, such as the kind of a task. Cheap to clone: clones share the metrics.
 ///
-/// The first names each get metrics of their own, and all others share those of [`OTHER`]. A name is never forgotten, because a
-/// counter must not go back.
+/// The first names each get their own metrics, and all others share those of [`OTHER`]. A name is never removed, because a
+/// counter must not decrease.
 #[derive(Clone)]
 pub struct ByName<M>(Arc<Inner<M>>);
 
-/// Place for a name and its metric, free until the name comes.
+/// A slot for a name and its metric, which is empty until a name claims it.
 type Place<M> = OnceLock<(Box<str>, M)>;
 
 struct Inner<M> {
     label: &'static str,
-    /// Names in the order in which they came. Only the end is free, so that a search without a lock finds what another thread
+    /// Names in order of first use. Only trailing slots are empty, so that a lock-free search finds the names that another thread
     /// has added.
     named: Box<[Place<M>]>,
     other: M,
@@ -63,7 +63,7 @@ impl<M: Series> ByName<M> {
     /// Returns the metric for `name`.
     pub fn of(&self, name: &str) -> &M {
         let Inner { named, other, create, .. } = &*self.0;
-        // A second series of that name would make all metrics unreadable.
+        // A duplicate series would make the whole scrape invalid.
         if name == OTHER {
             return other;
         }

@@ -17,7 +17,7 @@ pub trait Value: VariantArray + Into<&'static str> + Copy + PartialEq + Send + S
     const LABEL: &'static str;
 }
 
-/// Counters by a label whose values are known, such as the way in which a task ended. Cheap to clone: clones count together.
+/// Counters by a label with a fixed set of values, such as the final state of a task. Cheap to clone: clones share the counters.
 #[derive(Clone)]
 pub struct ByValue<V> {
     /// One counter for each of [`VariantArray::VARIANTS`], in that order.

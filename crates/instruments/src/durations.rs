@@ -8,9 +8,9 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// Histogram of durations, in seconds. Cheap to clone: clones count together.
+/// Histogram of durations, in seconds. Cheap to clone: clones share the counts.
 ///
-/// That of `prometheus-client` takes a lock for each observation; this one does two atomic additions.
+/// The histogram of `prometheus-client` takes a lock for each observation; this one uses two atomic additions.
 #[derive(Clone, Debug)]
 pub struct Durations(Arc<Inner>);
 
@@ -18,13 +18,13 @@ pub struct Durations(Arc<Inner>);
 struct Inner {
     /// Upper bounds of the buckets, in seconds, ascending.
     bounds: &'static [f64],
-    /// One number for each bucket, and one for what is longer than the last bound.
+    /// The count of each bucket, followed by the count of durations above the last bound.
     counts: Box<[AtomicU64]>,
     sum_us: AtomicU64,
 }
 
 impl Durations {
-    /// Creates a histogram whose buckets end at `bounds`, in seconds and ascending.
+    /// Creates a histogram with the upper bucket `bounds`, in seconds and ascending.
     pub fn new(bounds: &'static [f64]) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self(Arc::new(Inner { bounds, counts, sum_us: AtomicU64::new(0) }))

@@ -1,12 +1,11 @@
-//! What the components of a node count with.
+//! Counters and histograms for the components of a node.
 //!
-//! Each component has a `metrics.rs` with a struct of counters and histograms, which it gets through its options. The default
-//! value counts all the same, and nobody reads it. The node registers the struct in a [`Registry`], from which a scrape is
-//! answered.
+//! Each component has a `metrics.rs` with a struct of counters and histograms, which it receives through its options. The default
+//! value also counts, but is not exported. The node registers the struct in a [`Registry`], from which scrapes are served.
 //!
 //! **Invariants**
-//! - Counting takes no lock: it is one atomic addition, after a search among few names where there is a label.
-//! - No label grows without a bound. Whatever comes after the last free name counts as [`OTHER`].
+//! - Counting takes no lock: it is one atomic addition, preceded by a search among a few names if there is a label.
+//! - The cardinality of every label is bounded. Names beyond the limit count as [`OTHER`].
 
 mod durations;
 pub use durations::Durations;
