@@ -36,7 +36,7 @@ pub struct Decoded {
 /// Error for bytes that cannot be decoded without guessing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NotText {
-    /// The bytes are in a single-byte encoding, such as Windows-1252. The bytes do not tell which of these encodings it is.
+    /// The bytes are in a single-byte encoding, such as Windows-1252. The exact encoding cannot be determined from the bytes.
     #[error(
         "line {line} is not UTF-8 and appears to use a Windows or DOS code page (byte \
          0x{byte:02X}{}): save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8", western(*byte)
@@ -53,27 +53,27 @@ pub enum NotText {
         /// Line of the first error, counted from 1.
         line: usize,
     },
-    /// The bytes are UTF-32, which is not supported because hardly any program writes it.
+    /// The bytes are UTF-32, which is not supported because it is rarely used.
     #[error("the file is encoded as UTF-32: save it as UTF-8")]
     Utf32,
-    /// The file contains bytes that no text has. It may be compressed, for example.
+    /// The file contains binary data. It may be compressed, for example.
     #[error("not a text file (possibly compressed): line {line} contains binary data")]
     Binary {
-        /// Line of the first byte that no text contains, counted from 1.
+        /// Line of the first binary byte, counted from 1.
         line: usize,
     },
 }
 
-/// Returns a hint for the error message: the character for which `byte` stands in the Western European encoding.
+/// Returns a hint for the error message: the character that `byte` represents in the Western European encoding.
 fn western(byte: u8) -> String {
     if byte >= 0xA0 { format!(", probably {:?}", char::from(byte)) } else { String::new() }
 }
 
-/// Decodes the contents of a text file: UTF-8, or UTF-16 with a byte order mark or recognisable without one.
+/// Decodes the contents of a text file: UTF-8, or UTF-16 with a byte order mark or recognizable without one.
 ///
 /// # Errors
 /// Fails if the bytes are not text or are in another encoding. The error names the line, the encoding as far as it can be
-/// determined, and a remedy.
+/// determined, and a fix.
 pub fn decode(bytes: Vec<u8>) -> Result<Decoded, NotText> {
     match bytes.as_slice() {
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err(NotText::Utf32),

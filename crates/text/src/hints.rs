@@ -1,4 +1,4 @@
-//! Hints for lines that a parser refused because of a common slip, such as typographic quotes copied from a document.
+//! Hints for lines that a parser rejected because of a common mistake, such as typographic quotes copied from a document.
 
 /// Returns a hint on the first character in `line` that only looks like a valid one, such as a typographic quote. `None` if
 /// `line` has no such character.
@@ -25,7 +25,7 @@ fn lookalike(line: &str) -> Option<String> {
     })
 }
 
-/// Returns a hint on a common mistake in `line`, which a TOML parser has refused: for example `yes` instead of `true`. `None` if
+/// Returns a hint on a common mistake in `line`, which a TOML parser has rejected: for example `yes` instead of `true`. `None` if
 /// no such mistake is found.
 pub fn toml_slip(line: &str) -> Option<String> {
     lookalike(line).or_else(|| {
@@ -41,7 +41,7 @@ pub fn toml_slip(line: &str) -> Option<String> {
         let word = value.starts_with(|c: char| c.is_alphanumeric() || "/~.-".contains(c))
             && !value.contains(['"', '\'']);
         let hint = format!("strings must be quoted: {} = \"{value}\"", key.trim());
-        // What it quotes may reach a terminal.
+        // The hint quotes the input, and may be printed to a terminal.
         (word && !hint.contains(char::is_control)).then_some(hint)
     })
 }

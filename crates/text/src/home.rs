@@ -44,7 +44,7 @@ mod tests {
             ("~", home, Some("/home/u/")),
             ("/~/taskd", home, Some("/~/taskd")),
             ("data/~", home, Some("data/~")),
-            // As editors name their copies.
+            // Editors use such names for backup files.
             ("~tasks.jsonl", home, Some("~tasks.jsonl")),
             ("~", None, None),
             ("~/taskd", Some(Path::new("home")), None),

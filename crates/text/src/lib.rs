@@ -1,8 +1,7 @@
-//! Text between people and taskd: tolerant reading of what people write (encodings of files, times, paths with `~`, misspelled words),
-//! and phrases of what they read.
+//! Lenient parsing of user input (file encodings, times, paths with `~`, misspelled names), and formatting of messages.
 //!
-//! Unambiguous text is accepted. For anything else the error names the place and the remedy. IO happens only in [`read_utf8`],
-//! and where [`from_home`] checks whether a directory exists.
+//! Unambiguous text is accepted. Otherwise the error gives the location and a hint. Only [`read_utf8`] performs I/O, except that
+//! [`from_home`] checks whether a path exists.
 
 mod duration;
 mod encoding;

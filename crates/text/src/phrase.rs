@@ -1,8 +1,8 @@
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Formats an error with all of its causes: "the log could not be opened: the session ended". Leaves out a cause if the text ends
-/// with it already.
+/// Formats an error with all of its causes: "the log could not be opened: the session expired". Omits a cause if the text already
+/// ends with it.
 pub fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,9 +1,9 @@
-//! Sizes as people write them.
+//! Parses human-readable sizes.
 
 /// Parses a number of bytes with an optional unit. Each unit is 1024 times the previous one.
 ///
 /// # Errors
-/// The text is no size, or its unit could mean powers of 1000 too.
+/// The text is not a size, or its unit could also mean powers of 1000.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid size {text:?}: expected a value such as 65536, 512M or 2GiB");
     let text = text.trim();

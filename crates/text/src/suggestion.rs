@@ -1,4 +1,4 @@
-//! Suggestions for misspelled words.
+//! Suggestions for misspelled names.
 
 /// Upper bound on the length of a word that gets a suggestion, in bytes. A longer one is not a misspelled name, and comparing it
 /// with every name is expensive.
@@ -15,7 +15,7 @@ pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<
             let whole = plain(name);
             let distance = strsim::levenshtein(&wrong, &whole);
             let common = wrong.chars().zip(whole.chars()).take_while(|(a, b)| a == b).count();
-            // Accepts beginnings of a name: `pay` for `payload`, `retry` for `retries`.
+            // Accepts common prefixes: `pay` for `payload`, `retry` for `retries`.
             let begun = common >= 3 && common + 1 >= wrong.len();
             (begun || distance <= 1 + name.len() / 4).then_some((distance, name))
         })
@@ -23,8 +23,8 @@ pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<
         .map(|(_, name)| name)
 }
 
-/// Shortens serde's message about an unknown field, which lists all fields, to the one that was probably meant. If none is similar,
-/// `help` says where to find them. Returns other messages unchanged.
+/// Shortens serde's message about an unknown field, which lists all fields, to the one that was probably meant. If none is
+/// similar, appends `help`, which refers to the list of fields. Returns other messages unchanged.
 pub fn unknown_field(said: &str, help: &str) -> String {
     let Some((before, names)) = said.split_once("unknown field `") else { return said.to_owned() };
     let (names, place) = match names.rfind(" at line ") {
@@ -33,7 +33,7 @@ pub fn unknown_field(said: &str, help: &str) -> String {
     };
     let mut names = names.split('`').step_by(2);
     let wrong = names.next().unwrap_or_default();
-    // A query's message has the field in front, too.
+    // The message for a query string also has the field as a prefix.
     let before = if before == format!("{wrong}: ") { "" } else { before };
     match nearest(wrong, names) {
         Some(near) => format!("{before}unknown field `{wrong}`: did you mean `{near}`?{place}"),
@@ -41,7 +41,7 @@ pub fn unknown_field(said: &str, help: &str) -> String {
     }
 }
 
-/// Removes separators and capitals from a name, so that `runTimeout`, `run-timeout` and `run_timeout` are equal.
+/// Removes separators from a name and lowercases it, so that `runTimeout`, `run-timeout` and `run_timeout` are equal.
 fn plain(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
