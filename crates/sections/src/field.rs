@@ -7,17 +7,17 @@ use toml::de::DeValue;
 
 use crate::{Problems, Section};
 
-/// Value in a text, with its key.
+/// A TOML value with its key.
 #[derive(Clone, Debug)]
 pub struct Field<'a, 'i> {
-    /// Whole key, such as `service.iscsi.vips[0].address`.
+    /// The full key, such as `service.iscsi.vips[0].address`.
     pub key: String,
-    /// The value, with its place in the text.
+    /// The value, with its span in the text.
     pub value: &'a Spanned<DeValue<'i>>,
 }
 
 impl<'a, 'i> Field<'a, 'i> {
-    /// Returns the value's place in the text.
+    /// Returns the value's span in the text.
     pub fn span(&self) -> Range<usize> {
         self.value.span()
     }
@@ -27,7 +27,7 @@ impl<'a, 'i> Field<'a, 'i> {
         problems.add(&self.span(), self.key.clone(), what);
     }
 
-    /// Adds the problem that the value has the wrong type. `wanted` describes what to write.
+    /// Adds a problem for a value of the wrong type. `wanted` describes the expected value.
     pub fn mistyped(&self, problems: &mut Problems<'_>, wanted: &str) {
         let kind = match self.value.get_ref() {
             DeValue::String(_) => "a string",
@@ -40,7 +40,7 @@ impl<'a, 'i> Field<'a, 'i> {
         self.refuse(problems, format!("found {kind}, expected {wanted}"));
     }
 
-    /// Returns the value if it is a text that is not empty. Otherwise adds a problem that tells the operator to write `wanted`.
+    /// Returns the value if it is a non-empty string. Otherwise adds a problem with `wanted` as the expected value.
     pub fn text(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<&'a str> {
         let text = self.any_text(problems, wanted)?;
         if text.trim().is_empty() {
@@ -50,7 +50,7 @@ impl<'a, 'i> Field<'a, 'i> {
         Some(text)
     }
 
-    /// Returns the value if it is a text, which may be empty.
+    /// Returns the value if it is a string, which may be empty.
     pub fn any_text(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<&'a str> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(text),
@@ -61,7 +61,7 @@ impl<'a, 'i> Field<'a, 'i> {
         }
     }
 
-    /// Parses the value, which is a text. Adds a problem if `parse` returns an error, with this error as its description.
+    /// Parses a string value. If `parse` fails, adds a problem with its error as the description.
     pub fn parsed<T, E: ToString>(
         &self,
         problems: &mut Problems<'_>,
@@ -72,7 +72,7 @@ impl<'a, 'i> Field<'a, 'i> {
         parse(text).map_err(|error| self.refuse(problems, error.to_string())).ok()
     }
 
-    /// Returns the value if it is a whole number within the range.
+    /// Returns the value if it is an integer within the range.
     pub fn number(&self, problems: &mut Problems<'_>, range: std::ops::RangeInclusive<i64>) -> Option<i64> {
         let wanted = match (*range.start(), *range.end()) {
             (from, i64::MAX) => format!("a number of at least {from}"),
@@ -91,7 +91,7 @@ impl<'a, 'i> Field<'a, 'i> {
         }
     }
 
-    /// Returns the elements of a list. Adds a problem if the value is no list, or has more than `max` elements.
+    /// Returns the elements of an array. Adds a problem if the value is not an array, or has more than `max` elements.
     pub fn list(&self, problems: &mut Problems<'_>, max: usize, wanted: &str) -> Vec<Field<'a, 'i>> {
         let DeValue::Array(list) = self.value.get_ref() else {
             self.mistyped(problems, wanted);
@@ -104,7 +104,7 @@ impl<'a, 'i> Field<'a, 'i> {
         numbered.map(|(n, value)| Field { key: format!("{}[{n}]", self.key), value }).collect()
     }
 
-    /// Returns the value if it is a table. Otherwise adds a problem that tells the operator to write `wanted`.
+    /// Returns the value if it is a table. Otherwise adds a problem with `wanted` as the expected value.
     pub fn table(&self, problems: &mut Problems<'_>, wanted: &str) -> Option<Section<'a, 'i>> {
         match self.value.get_ref() {
             DeValue::Table(table) => Some(Section::of(self.key.clone(), self.span(), table)),

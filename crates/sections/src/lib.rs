@@ -1,11 +1,11 @@
-//! Reads the sections of a TOML file key by key, and reports every mistake at once: its line, its key and the remedy.
+//! Reads the sections of a TOML file key by key, and reports all errors together, each with its line, its key and a hint.
 //!
 //! ```text
 //! text ──read──► Section ──take──► Field ──text, list, table…──► value
 //!                   └──end──► unknown keys        all of them ──► Problems ──► ConfigErrors
 //! ```
 //!
-//! Serde would stop at the first mistake, and cannot reject unknown keys of a table with flattened keys.
+//! Serde would stop at the first error, and cannot reject unknown keys of a table with flattened keys.
 
 mod field;
 mod problem;
@@ -20,10 +20,10 @@ pub use problem::{ConfigErrors, Problem, Problems};
 pub use section::Section;
 use toml::de::DeTable;
 
-/// The TOML parser's message about a key or a section that stands twice.
+/// The TOML parser's message about a key or a section that is defined twice.
 const DUPLICATE: &str = "duplicate key";
 
-/// Parses `text` and passes its root to `read`, which takes the known keys out of it. Keys that `read` leaves are mistakes.
+/// Parses `text` and passes its root to `read`, which takes the known keys from it. The remaining keys are errors.
 ///
 /// # Errors
 /// The text has problems. The error lists all of them in the order of the text.
@@ -44,7 +44,7 @@ pub fn read<T>(
     }
     let (table, broken) = DeTable::parse_recoverable(text);
     let mut lines = BTreeSet::new();
-    // True if the last section stands twice, so that all of its keys do.
+    // True once a section is defined twice, which can make all of its keys duplicates.
     let mut repeated = false;
     for error in &broken {
         let span = error.span().unwrap_or(0..0);

@@ -1,11 +1,11 @@
-//! Mistakes in a text, collected while it is read.
+//! Errors in a text, collected while it is read.
 
 use std::fmt;
 use std::ops::Range;
 
 use text::{Lines, excerpt};
 
-/// Upper bound on the problems that are described. A wrong file may have one in each of its lines.
+/// Upper bound on the problems that are described. An invalid file may have one on each line.
 const DESCRIBED_MAX: usize = 100;
 
 /// Upper bound on the description of a problem, in bytes. Descriptions quote values of any length.
@@ -18,7 +18,7 @@ pub struct Problem {
     pub line: usize,
     /// Key, such as `service.iscsi.vips[0].address`; empty if the problem concerns the whole text.
     pub key: String,
-    /// Description of the problem, with the remedy.
+    /// Description of the problem, with a hint.
     pub what: String,
 }
 
@@ -32,8 +32,8 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Problems in the text of a configuration, in the order of the text; at least one. If there are very many, the last one tells how
-/// many others there are.
+/// The problems in a configuration file, in the order of the text; at least one. If there are too many, the last entry states how
+/// many were omitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<Problem>);
 

@@ -1,4 +1,4 @@
-//! Tables whose keys are taken out one by one.
+//! Tables whose keys are read one by one.
 
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::{Field, Problems};
 /// Upper bound on one part of a key in messages, in bytes. Every key of a table repeats the table's name.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Table in a text. Remembers which keys were read, so that [`end`](Self::end) can reject the others.
+/// A TOML table. It tracks which keys were read, so that [`end`](Self::end) can reject the others.
 #[derive(Debug)]
 pub struct Section<'a, 'i> {
-    /// Whole key of the table, such as `service.iscsi`; empty for the root.
+    /// The full key of the table, such as `service.iscsi`; empty for the root.
     pub key: String,
-    /// The table's place in the text.
+    /// The table's span in the text.
     pub span: Range<usize>,
     table: &'a DeTable<'i>,
     known: Vec<&'static str>,
@@ -55,7 +55,7 @@ impl<'a, 'i> Section<'a, 'i> {
             .collect()
     }
 
-    /// Returns the boolean value of a key, or `default` if the key is missing or wrong.
+    /// Returns the boolean value of a key, or `default` if the key is missing or invalid.
     pub fn flag(&mut self, problems: &mut Problems<'_>, name: &'static str, default: bool) -> bool {
         let Some(field) = self.take(name) else { return default };
         match field.value.get_ref() {
@@ -67,7 +67,7 @@ impl<'a, 'i> Section<'a, 'i> {
         }
     }
 
-    /// Returns the number of a key, or `default` if the key is missing or wrong.
+    /// Returns the integer value of a key, or `default` if the key is missing or invalid.
     pub fn count(
         &mut self,
         problems: &mut Problems<'_>,
@@ -80,7 +80,7 @@ impl<'a, 'i> Section<'a, 'i> {
         number.and_then(|number| u32::try_from(number).ok()).unwrap_or(default)
     }
 
-    /// Returns the duration of a key, or `default` if the key is missing or wrong.
+    /// Returns the duration of a key, or `default` if the key is missing or invalid.
     pub fn duration(
         &mut self,
         problems: &mut Problems<'_>,
@@ -109,7 +109,7 @@ impl<'a, 'i> Section<'a, 'i> {
         }
     }
 
-    /// Adds a problem for each key that was never read, because such a key is not known.
+    /// Adds a problem for each key that was never read and is therefore unknown.
     pub fn end(&self, problems: &mut Problems<'_>) {
         for (name, span, field) in self.entries() {
             if self.known.contains(&name) || problems.count_only(&span) {
