@@ -1,4 +1,4 @@
-//! Internals that releases 1 and 2 exported. Programs written for these releases still compile, but the paths are hidden from the
+//! Internals that releases 1 and 2 exported. Code written for these releases still compiles, but the paths are hidden from the
 //! documentation, and the lists in `frozen/` never change.
 //!
 //! The files in `frozen/proto/` belong to modules that also have documented items; `proto.rs` includes them.

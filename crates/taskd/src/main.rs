@@ -1,4 +1,4 @@
-//! The `taskd` program: the daemon and its command line.
+//! The `taskd` binary: the daemon and its command line.
 
 use std::process::ExitCode;
 

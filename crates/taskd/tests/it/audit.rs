@@ -1,4 +1,4 @@
-//! The audit log: who changed what through which node, and who was refused.
+//! The audit log: the caller and the node of each change and each denied request.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::support::{Cluster, SOON, node, run_at};
 
-/// Id of the user `nobody`.
+/// The ID of the user `nobody`.
 const NOBODY: u32 = 65_534;
 
 /// This test's user, as the audit log names it.
@@ -18,7 +18,7 @@ fn me() -> String {
     format!("user:{}", User::from_uid(geteuid()).unwrap().unwrap().name)
 }
 
-/// The answer of `taskd audit` at `address` as soon as it has `count` entries: a node writes them after its answer.
+/// Returns the output of `taskd audit` at `address` once it has `count` entries. A node writes an entry after its response.
 async fn audit(address: &str, args: &[&str], count: usize) -> Value {
     let mut last = Value::Null;
     let found = tokio::time::timeout(SOON, async {
@@ -35,7 +35,7 @@ async fn audit(address: &str, args: &[&str], count: usize) -> Value {
     last
 }
 
-/// Caller, called node, call and answer of each entry.
+/// Returns the caller, node, call and result of each entry.
 fn told(page: &Value) -> Vec<[&str; 4]> {
     let entries = page["entries"].as_array().unwrap().iter();
     entries
@@ -71,7 +71,7 @@ async fn every_node_tells_who_gave_an_order_through_any_of_them() {
         assert!(timeline.contains(&event), "should say {event:?}: {timeline}");
     }
 
-    // The entries of a node that is down are missing, and the others say so.
+    // The entries of a node that is down are missing, and the other nodes report that.
     let files = cluster.node("n2").data_dir.join("audit");
     assert_eq!(fs::metadata(&files).unwrap().permissions().mode() & 0o777, 0o700);
     cluster.node_mut("n2").kill();
@@ -93,7 +93,7 @@ async fn who_was_refused_is_recorded_without_what_they_asked_for() {
     cluster.nodes[0].spawn();
     cluster.healthy(1).await;
     let address = cluster.nodes[0].address.clone();
-    // Where nobody may read it.
+    // Copy the binary to a directory that the user `nobody` can access.
     let program = cluster.dir.path().join("taskd");
     fs::copy(node::TASKD, &program).unwrap();
     fs::set_permissions(cluster.dir.path(), fs::Permissions::from_mode(0o711)).unwrap();

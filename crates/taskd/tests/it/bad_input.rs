@@ -1,4 +1,4 @@
-//! What is wrong is refused with a clear error and an exit code, and the node goes on.
+//! Invalid input is rejected with a clear error and an exit code, and the node keeps running.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -89,7 +89,7 @@ async fn requests_out_of_bounds(cluster: &Cluster) {
                 other => panic!("{says}: {other:?}"),
             }
         }
-        // One bad task of several does not take the others with it, and the largest payload that may be fits.
+        // One invalid task in a batch does not affect the others, and a payload of the maximum size is accepted.
         let largest = spec(|spec| spec.payload = vec![b'x'; PAYLOAD_BYTES_MAX]);
         let ids = [draw_id(), draw_id(), draw_id()];
         let specs = [spec(|_| ()), rows[0].0.clone(), largest];
@@ -129,7 +129,7 @@ async fn payloads_that_no_service_understands(cluster: &Cluster) {
             panic!("{payload}")
         };
         let task = cluster.reaches(&id.to_string(), &["failed"]).await;
-        // Where no node lets a command run as the user that it names, there is no attempt.
+        // If no node allows the command's user, there is no attempt.
         let message = &task["attempts"][0]["end"]["failed"]["message"];
         assert!(message.is_string() || task["note"].is_string(), "{payload}: {task:#}");
     }
@@ -142,7 +142,7 @@ fn frame(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A connection that has been let in.
+/// Returns a connection that has completed the handshake.
 fn let_in(address: &str) -> TcpStream {
     let hello = Hello {
         magic: MAGIC.to_owned(),
@@ -163,7 +163,7 @@ fn let_in(address: &str) -> TcpStream {
     stream
 }
 
-/// Whether the node has closed the connection, and said nothing before.
+/// Returns true if the node has closed the connection without sending anything.
 fn closed_without_a_word(stream: &mut TcpStream) -> bool {
     stream.set_read_timeout(Some(SOON)).unwrap();
     let mut answer = Vec::new();
@@ -177,7 +177,7 @@ async fn strangers_on_the_port(cluster: &Cluster) {
     const SILENT: usize = 300;
     let node = &cluster.nodes[0];
     let memory = node.memory_peak_kib();
-    // Connected, and silent; more of them than there may be handshakes at a time.
+    // Open more idle connections than the limit on concurrent handshakes.
     let mut half_open: Vec<_> = (0..SILENT).map(|_| TcpStream::connect(&node.address).unwrap()).collect();
     for stream in half_open.iter_mut().step_by(2) {
         stream.write_all(&[0, 0, 0]).unwrap();
@@ -205,7 +205,7 @@ async fn strangers_on_the_port(cluster: &Cluster) {
         assert!(closed_without_a_word(&mut stream), "{bytes:?}");
     }
 
-    // Let in, and then:
+    // Send invalid frames after a successful handshake.
     let request = |secs: u64, nanos: u32, message: serde_json::Value| {
         let trace = json!({ "trace_id": vec![0; 16], "span_id": 0, "sampling_decision": "Unsampled" });
         let context = json!({ "deadline": { "secs": secs, "nanos": nanos }, "trace_context": trace });
@@ -227,12 +227,12 @@ async fn strangers_on_the_port(cluster: &Cluster) {
         stream.write_all(&bytes).unwrap();
         assert!(closed_without_a_word(&mut stream), "{what}");
     }
-    // The same by the book is answered, so that the rows above are refused for what they say they are.
+    // A valid request gets a response, which shows that the rows above are rejected for the intended reasons.
     let mut stream = let_in(&node.address);
     stream.write_all(&request(5, 0, status())).unwrap();
     let mut length = [0; 4];
     stream.read_exact(&mut length).unwrap();
-    // And one that never finishes its request does no harm.
+    // A client that never completes its request does no harm.
     let mut unfinished = let_in(&node.address);
     unfinished.write_all(&[0, 0, 1, 0, 7]).unwrap();
 
@@ -262,7 +262,7 @@ async fn a_node_of_another_cluster_is_turned_away() {
     let task = cluster.submit(&["--label", "node=n9", "--", "true"]).await;
     assert_eq!(cluster.nodes[0].stop().await.0.code(), Some(0));
 
-    // Its cluster is not there any more, as after a wiped ensemble.
+    // The node's cluster no longer exists, as after a wiped ensemble.
     let mut moved = at_root("n1", "wiped", &moved_address, "/elsewhere");
     refuses_to_join(&mut moved, &["/elsewhere", "does not exist", "empty its data directory"]).await;
 
@@ -283,7 +283,7 @@ async fn a_node_of_another_cluster_is_turned_away() {
     assert_eq!(cluster.task(&task).await["state"], "queued", "at home nothing was lost");
 }
 
-/// Two machines with one name, as after a careless copy of a configuration.
+/// Two machines have the same node name, as after copying a configuration file.
 #[tokio::test]
 async fn two_nodes_of_one_name_are_told_apart_and_shown() {
     let cluster = Cluster::start(2).await;

@@ -1,4 +1,4 @@
-//! What follows the cluster, and what changes many tasks at once: `taskd events`, and `task cancel` and `task retry` by a filter.
+//! The change feed and bulk changes: `taskd events`, and `task cancel` and `task retry` with a filter.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::support::node::taskd;
 use crate::support::{Cluster, SOON};
 
-/// A running `taskd events -o json`, with what it has printed.
+/// A running `taskd events -o json`, with its output so far.
 struct Events {
     child: Child,
     reader: Option<JoinHandle<()>>,
@@ -67,7 +67,7 @@ async fn who_follows_sees_the_new_leader_a_reset_and_every_end() {
     let events = Events::follow(&format!("{},{}", other.address, cluster.addresses()));
     let first = cluster.submit(&["--name", "backup", "--", "sh", "-c", "exit 3", "s3cret"]).await;
     events.says("the failure", ended(&first, "failed")).await;
-    // It ends while nobody leads, or just after.
+    // The task finishes while there is no leader, or just after.
     let label = format!("node={}", other.id);
     let second = cluster.submit(&["--label", &label, "--", "sleep", "1"]).await;
     events.says("the start", ended(&second, "running")).await;
@@ -110,7 +110,7 @@ async fn all_that_match_are_changed_and_no_more_than_were_counted() {
     let line = format!("taskd task --addr {} {} --yes", cluster.addresses(), cancel[1..].join(" "));
     unasked.refused(2, &["1,500 tasks", "no changes were made", &line]);
 
-    // A number that is no longer true changes nothing.
+    // A request with an outdated expected count changes nothing.
     let client = client::Client::new(cluster.addresses().parse().unwrap());
     let filter = proto::api::ListFilter { name_prefix: Some("scrub".to_owned()), ..Default::default() };
     let mut order = proto::bulk::BulkOrder {

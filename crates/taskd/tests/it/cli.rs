@@ -1,4 +1,4 @@
-//! The command line, as the built binary understands it.
+//! Command-line parsing and output of the built binary.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-/// Nothing listens there: it is the port multiplexer's, and bound by nobody.
+/// An address at which nothing listens: port 1 is reserved for `tcpmux`.
 const NOBODY: &str = "127.0.0.1:1";
 
 #[test]
@@ -104,7 +104,7 @@ fn nobody_there() {
 
 #[test]
 fn a_node_that_hangs_does_not_hide_the_others() {
-    // The kernel accepts, nobody answers: a node that was stopped.
+    // The kernel accepts connections but nothing responds, as with a suspended node.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = FakeNode::start();
     let addresses = format!("{},{}", silent.local_addr().unwrap(), node.address);

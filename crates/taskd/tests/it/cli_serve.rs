@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// A node whose ZooKeeper nobody runs.
+/// Returns the command for a node whose ZooKeeper is not running.
 fn serve(listen: &str, data_dir: &std::path::Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_taskd"));
     command.args(["serve", "--node-id", "n1", "--coordination", "127.0.0.1:1", "--listen", listen]);
@@ -19,12 +19,12 @@ fn serve(listen: &str, data_dir: &std::path::Path) -> Command {
     command
 }
 
-/// Ends its process when the test fails.
+/// Kills its process if the test fails.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Fails when it has ended, as it should have.
+        // This fails if the process has already exited, as expected.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -41,7 +41,7 @@ fn a_signal_ends_a_node_that_cannot_join() {
 
         let asked = Instant::now();
         kill(Pid::from_raw(i32::try_from(node.0.id()).unwrap()), signal).unwrap();
-        // The log ends with the process.
+        // The log reaches end of file when the process exits.
         let rest: Vec<_> = log.map(Result::unwrap).collect();
         let status = node.0.wait().unwrap();
         assert!(asked.elapsed() < Duration::from_secs(5), "it took {:?}: {rest:#?}", asked.elapsed());
@@ -51,7 +51,7 @@ fn a_signal_ends_a_node_that_cannot_join() {
 
 #[test]
 fn a_log_that_nobody_reads_wedges_nothing() {
-    // Full before the node says its first word.
+    // Fill the socket buffer before the node logs its first line.
     let (mut stderr, _unread) = UnixStream::pair().unwrap();
     stderr.set_nonblocking(true).unwrap();
     while stderr.write(&[b'x'; 1 << 10]).is_ok() {}

@@ -1,4 +1,4 @@
-//! Nodes whose clocks are wrong: they lead only if no other node can, and everybody is told.
+//! A node with a wrong clock leads only if no other node can, and every node reports it.
 
 use crate::support::{Cluster, SOON};
 use harness::until;
@@ -10,7 +10,7 @@ const HOUR_MS: i64 = 3_600_000;
 struct Clocks(Cluster);
 
 impl Clocks {
-    /// Starts them all, each with its clock ahead by so many seconds. None where clocks cannot be set.
+    /// Starts the nodes, each with its clock ahead by the given seconds. Returns `None` if clocks cannot be set.
     async fn start(ahead_s: &[i64]) -> Option<Self> {
         let library = harness::faketime_or_skip()?;
         let mut clocks = Self(Cluster::prepare(ahead_s.len(), |_| {}).await);
@@ -27,7 +27,7 @@ impl Clocks {
         self.0.node(id).set_clock(ahead_s);
     }
 
-    /// Waits until `asked` says something of the cluster.
+    /// Waits until the status from the node `asked` satisfies `is_so`.
     async fn says(&self, what: &str, asked: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let node = self.0.node(asked);
         until(what, SOON, async || node.status().await.filter(&is_so)).await
@@ -40,7 +40,7 @@ impl Clocks {
     }
 }
 
-/// By how much the clock of a member is ahead, if it is said.
+/// Returns the reported clock offset of a member, if any.
 fn off_ms(status: &Value, id: &str) -> Option<i64> {
     let members = status["members"].as_array()?;
     members.iter().find(|member| member["node"] == id)?["clock_off_ms"].as_i64()

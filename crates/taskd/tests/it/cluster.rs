@@ -1,4 +1,4 @@
-//! Three nodes, one leader, real tasks: what a user does with a cluster.
+//! Common operations on a cluster of three nodes with real tasks.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn every_node_takes_tasks(cluster: &Cluster) {
             run_at(&node.address, &["task", "submit", "--wait", "--", "sha256sum", "/etc/os-release"]).await;
         assert_eq!((ran.code, &*ran.stdout, &*ran.stderr), (0, &*serial, ""), "through {}", node.id);
     }
-    // And on every node: its label is its name.
+    // Run on every node, selected by its `node` label.
     for node in &cluster.nodes {
         let label = format!("node={}", node.id);
         let ran = cluster
@@ -56,7 +56,7 @@ async fn the_tasks_own_status_comes_back(cluster: &Cluster) {
     assert!(ran.code != 0 && ran.stderr.contains("/no/such/program"), "{ran:?}");
 }
 
-/// 10 MiB on stdout grow neither the daemon nor ZooKeeper's state.
+/// 10 MiB on stdout grow neither the daemon's memory nor ZooKeeper's state.
 async fn much_output_stays_on_disk(cluster: &Cluster) {
     const BYTES: usize = 10 * 1024 * 1024;
     let log_bytes = async || {
@@ -84,7 +84,7 @@ async fn much_output_stays_on_disk(cluster: &Cluster) {
     }
 }
 
-/// Also what has left the process group, and has no parent any more.
+/// A cancellation also kills processes that have left the process group and are orphaned.
 async fn cancelled_means_gone(cluster: &Cluster) {
     let marks = ["86400.125", "86400.25", "86400.5"].map(|mark| format!("{mark}{}", std::process::id()));
     let [child, orphan, own] = &marks;
@@ -151,7 +151,7 @@ async fn why_is_answered(cluster: &Cluster) {
     let why = cluster.cli(&["task", "why", &id, "-o", "json"]).await.json();
     assert_eq!((&why["id"], &why["state"]), (&id.clone().into(), &"queued".into()));
     assert_eq!(cluster.cli(&["task", "cancel", &id]).await.code, 0);
-    // Every node has been heard of, so that a kind that none of them runs is a mistake.
+    // Every node has sent a heartbeat, so a kind that none of them runs is rejected.
     for node in &cluster.nodes {
         let unheard_of = ["task", "submit", "--kind", "unheard-of", "--payload", "x"];
         run_at(&node.address, &unheard_of).await.refused(2, &["unheard-of", "exec", "noop"]);
@@ -201,7 +201,7 @@ async fn lists_and_json(cluster: &Cluster) {
     assert_eq!(service["highly_available"], several, "{service:#}");
 }
 
-/// Handover and priority: another node leads within seconds, and running tasks notice nothing.
+/// Handover and priority: another node leads within seconds, and running tasks are unaffected.
 async fn leadership_moves_on_request(cluster: &Cluster) {
     let witness = &cluster.nodes[0];
     let gate = cluster.dir.path().join("gate");
@@ -226,7 +226,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
         "{new} (epoch {epoch}) leads after {old} (epoch {old_epoch})"
     );
     assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
-    // It had read the log while the old one still led.
+    // The new leader had read the log while the old one still led.
     target.logged("warm=true", 1, SOON).await;
 
     let preferred = cluster.nodes.iter().find(|node| node.id != old && node.id != new).unwrap();
@@ -244,7 +244,7 @@ async fn leadership_moves_on_request(cluster: &Cluster) {
     }
 }
 
-/// Its tasks run elsewhere at once: their processes are known to be gone, so that nobody waits for the fence.
+/// The leader's tasks restart elsewhere without waiting for the fence, because their processes are known to have exited.
 async fn a_stopped_leader_passes_its_tasks_on(cluster: &mut Cluster) {
     let mut ids = Vec::new();
     for _ in 0..6 {
@@ -260,7 +260,7 @@ async fn a_stopped_leader_passes_its_tasks_on(cluster: &mut Cluster) {
     let (status, took) = cluster.node_mut(&leader).stop().await;
     assert!(status.success() && took < Duration::from_secs(5), "{status} after {took:?}");
     let stopped = std::time::Instant::now();
-    // The next one had read the log while this one still dispatched.
+    // The successor had read the log while the old leader was still dispatching.
     let next = cluster.leader(cluster.nodes.iter().find(|node| node.runs()).unwrap()).await.0;
     let log = cluster.node(&next).log();
     let replayed = log.lines().rfind(|line| line.contains("task log replayed"));

@@ -1,4 +1,4 @@
-//! The cluster's whole configuration in one file: virtual IPs, schedules and quotas, which follow it whatever happens to the leader.
+//! The cluster configuration in one file: virtual IPs, schedules and quotas converge on it despite leader failures.
 
 use harness::until;
 use serde_json::Value;
@@ -55,7 +55,7 @@ impl Team for Cluster {
         self.cli(&[&["config", command, path.to_str().unwrap(), "-o", "json"], more].concat()).await
     }
 
-    /// Names of all schedules and quotas, and the addresses.
+    /// Returns the names of all schedules and quotas, and the last octet of the address.
     async fn state(&self) -> String {
         let schedules = self.does(&["schedule", "list"]).await;
         let quotas = self.does(&["quota", "list"]).await;
@@ -84,7 +84,7 @@ async fn a_team_applies_a_file_and_goes_back() {
     assert_eq!(cluster.state().await, "mine nap nightly exec 241");
     assert_eq!(cluster.config("diff", FIRST, &[]).await.code, 0);
 
-    // Somebody changes things by hand at night; the file wins at the next apply, with nothing lost of what is the same.
+    // The next apply reverts manual changes, and preserves the items that are unchanged.
     cluster.does(&["schedule", "remove", "nightly"]).await;
     cluster.does(&["quota", "set", "exec", "--running", "1"]).await;
     let nap = cluster.does(&["schedule", "show", "nap"]).await;
@@ -96,19 +96,19 @@ async fn a_team_applies_a_file_and_goes_back() {
     assert_eq!((repaired.code, &repaired.json()["revision"]), (0, &Value::from(1)), "{repaired:?}");
     assert_eq!(cluster.does(&["schedule", "show", "nap"]).await["id"], nap["id"]);
 
-    // What the file lacks goes only if that is said.
+    // Items that the file lacks are removed only with `--remove`.
     let refused = cluster.config("apply", SECOND, &[]).await;
     assert!(refused.code == 1 && refused.stderr.contains("would be removed: nightly, exec"), "{refused:?}");
     assert_eq!(cluster.config("apply", SECOND, &["--remove"]).await.code, 0);
     assert_eq!(cluster.state().await, "mine nap weekly sleep 242");
 
-    // At 3 a.m.: all of it goes back.
+    // Roll everything back to the first revision.
     let old = cluster.does(&["config", "history", "--show", "1"]).await;
     let back = cluster.config("apply", old["text"].as_str().unwrap(), &["--remove"]).await;
     assert_eq!((back.code, &back.json()["revision"]), (0, &Value::from(3)), "{back:?}");
     assert_eq!(cluster.state().await, "mine nap nightly exec 241");
 
-    // Ticks of a schedule that stayed the same all the time became a task each.
+    // Each tick of the unchanged schedule became one task.
     let nap = cluster.does(&["schedule", "show", "nap"]).await;
     let ticks: Vec<_> =
         nap["runs"].as_array().unwrap().iter().map(|run| run["tick_ms"].as_u64().unwrap()).collect();
@@ -132,7 +132,7 @@ async fn of_two_applies_at_once_one_wins_whole() {
             let args = ["config", "apply", path.to_str().unwrap(), "--remove", "--expect", &expect];
             run_at(&cluster.nodes[node].address, &args).await.code
         };
-        // Each round has a text of its own, since the same text is no new revision.
+        // Each round has a different text, because an identical text creates no new revision.
         let [first, second] = [FIRST, SECOND].map(|text| format!("# {round}{text}"));
         let codes = tokio::join!(apply(0, first), apply(1, second));
         let expected = match codes {
@@ -149,7 +149,7 @@ async fn of_two_applies_at_once_one_wins_whole() {
 async fn a_leader_that_is_killed_during_an_apply_leaves_it_to_the_next() {
     let mut cluster = Cluster::prepare(3, |_| ()).await;
     for node in &mut cluster.nodes {
-        // Each leader looks at the present revision first. What comes then waits for ever.
+        // Each leader first reconciles the current revision. The next reconciliation hangs forever.
         node.spawn_with_failpoints("hold:settler.settle@2");
     }
     cluster.healthy(3).await;

@@ -1,4 +1,4 @@
-//! As whom tasks run, what they see of the daemon, and what other users see of them.
+//! Task isolation: the users that tasks run as, what they see of the daemon, and what other users see of them.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,7 +13,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// A node that is not started, in a directory that every user can pass through.
+/// Prepares a node without starting it, in a directory that every user can traverse.
 fn prepared(change: impl Fn(&mut NodeConfig)) -> Cluster {
     let cluster = Cluster::embedded(change);
     set_mode(cluster.dir.path(), 0o711);
@@ -25,7 +25,7 @@ async fn alone(change: impl Fn(&mut NodeConfig)) -> Cluster {
     prepared(change).started().await
 }
 
-/// Runs a shell script as a task; what it put out.
+/// Runs a shell script as a task, and returns its output.
 async fn output(cluster: &Cluster, options: &[&str], script: &str) -> String {
     let ran =
         cluster.cli(&[&["task", "submit", "--wait"], options, &["--", "sh", "-c", script]].concat()).await;
@@ -33,7 +33,7 @@ async fn output(cluster: &Cluster, options: &[&str], script: &str) -> String {
     ran.stdout
 }
 
-/// Has the node run as an ordinary user, with a copy of the program that this user can read.
+/// Makes the node run as an unprivileged user, with a copy of the binary that this user can read.
 fn demote(cluster: &mut Cluster, name: &str) {
     let user = User::from_name(name).unwrap().unwrap();
     let taskd = cluster.dir.path().join("taskd");
@@ -84,7 +84,7 @@ async fn commands_that_name_nobody_run_as_the_configured_user() {
     let input = ["--stdin", input.to_str().unwrap()];
     assert_eq!(output(&cluster, &input, reopen).await, "in\nok\n", "it can open them by name");
 
-    // What runs after a failure, and what a schedule starts, names nobody either.
+    // Hooks and scheduled tasks without a user also run as the default user.
     let record = cluster.dir.path().join("record");
     fs::write(&record, "").unwrap();
     set_mode(&record, 0o666);
@@ -142,7 +142,7 @@ async fn what_a_task_sets_has_no_effect_before_its_user_has_changed() {
     .await;
     let nobody = User::from_name("nobody").unwrap().unwrap().uid.as_raw();
     for namespace in ["auto", "never"] {
-        // The system's loader writes a file for each program that it loads with these variables.
+        // With these variables, the dynamic loader writes a file for each executable that it loads.
         let traces = cluster.dir.path().join(namespace);
         fs::create_dir(&traces).unwrap();
         set_mode(&traces, 0o777);
@@ -161,7 +161,7 @@ async fn what_a_task_sets_has_no_effect_before_its_user_has_changed() {
     let id = cluster.submit(&["--cwd", open.to_str().unwrap(), "--", "true"]).await;
     let ended = cluster.reaches(&id, &["failed", "succeeded"]).await;
 
-    // An operator who names the user answers for the directory too, as in the first release.
+    // An operator who specifies the user is also responsible for the directory, as in the first release.
     let named = ["--user", "mail", "--cwd", open.to_str().unwrap()];
     fs::write(open.join("file"), "here\n").unwrap();
     assert_eq!(output(&cluster, &named, "cat file").await, "here\n");
@@ -172,7 +172,7 @@ async fn what_a_task_sets_has_no_effect_before_its_user_has_changed() {
         output(&cluster, &["--cwd", open.to_str().unwrap()], "pwd").await,
         format!("{}\n", open.display())
     );
-    // Its own is one that it can use even if it cannot name it.
+    // A task can use its own working directory even if it cannot traverse the path to it.
     set_mode(cluster.dir.path(), 0o700);
     assert_eq!(output(&cluster, &[], "echo x > file; cat file").await, "x\n");
 }
@@ -185,7 +185,7 @@ async fn tasks_of_one_user_do_not_find_each_others_files() {
     let cluster = alone(|config| config.set("exec.user", "\"nobody\"")).await;
     let [input, end] = ["input", "end"].map(|name| cluster.dir.path().join(name));
     fs::write(&input, "private\n").unwrap();
-    // It finds its own files by their names, which say where everything else has to be looked for.
+    // The task can open its own files by path, and those paths show where other tasks would have to search.
     let script = format!(
         r#"ls -A | wc -l; cat "$(readlink -f /dev/stdin)" > "$PWD/result"; cat result; cd "$PWD" && echo $PWD
         until [ -e {} ]; do sleep 0.05; done"#,
@@ -215,12 +215,12 @@ async fn tasks_of_one_user_do_not_find_each_others_files() {
     until("its files are removed", SOON, gone).await;
 }
 
-/// Everything below a directory, as root sees it.
+/// Returns all paths below a directory, as root sees them.
 fn below(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut left = vec![dir.to_owned()];
     while let Some(dir) = left.pop() {
-        // A node at work removes files.
+        // A running node removes files concurrently.
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 left.push(entry.path());
@@ -231,7 +231,7 @@ fn below(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Those of the paths that `nobody` can read, write or list, by name.
+/// Returns the paths that the user `nobody` can read, write or list by name.
 fn open_to_nobody(paths: &[PathBuf], dir: &Path) -> Vec<String> {
     let names: Vec<_> = paths.iter().map(|path| path.to_str().unwrap()).collect();
     let list = dir.join("paths");
@@ -315,7 +315,7 @@ async fn tasks_see_no_variable_and_no_descriptor_of_the_daemon() {
     let given = withheld.iter().chain(&passed);
     node.environment.extend(given.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     node.environment.insert("NOTIFY_SOCKET".to_owned(), format!("{}.sock", own.display()));
-    // As a service manager or a careless shell passes files on.
+    // Leak a file descriptor to the daemon, as a service manager or a shell might.
     let script = format!("exec 7< {}; exec \"$@\"", own.display());
     let (taskd, config) = (node.program.clone(), node.config_path().to_owned());
     node.program = "/bin/sh".into();
@@ -344,7 +344,7 @@ async fn tasks_see_no_variable_and_no_descriptor_of_the_daemon() {
         let ran = cluster.cli(&list).await;
         let mut open: Vec<_> =
             ran.stdout.lines().filter_map(|line| Some(line.split_once(" -> ")?.1.to_owned())).collect();
-        // The directory that the program itself has opened.
+        // Ignore the directory that the command itself has opened.
         open.retain(|file| !file.starts_with("/proc/"));
         open.sort_unstable();
         let [input, pipes @ ..] = open.as_slice() else { panic!("{ran:?}") };
@@ -353,7 +353,7 @@ async fn tasks_see_no_variable_and_no_descriptor_of_the_daemon() {
     }
 }
 
-/// The value, which must be nowhere but in the command.
+/// The secret's value, which must appear only in the command's environment.
 const VALUE: &str = "correct-horse-battery";
 
 #[tokio::test]
@@ -382,7 +382,7 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
         assert!(note.contains(says), "{note}");
     }
 
-    // It can be used as soon as it is there.
+    // The secret can be used as soon as its file exists.
     fs::write(secrets.join(".new"), format!("{VALUE}\n")).unwrap();
     set_mode(&secrets.join(".new"), 0o600);
     fs::rename(secrets.join(".new"), secrets.join("vault-db")).unwrap();
@@ -427,7 +427,7 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
         .count();
     assert_eq!(warnings, 1, "once");
 
-    // While a command has it, and afterwards.
+    // Check both while a command has the secret and afterwards.
     let end = cluster.dir.path().join("end");
     let script = format!("until [ -e {} ]; do sleep 0.05; done; exit 3", end.display());
     let id = cluster.submit(&[&secret[..], &["--", "sh", "-c", &script]].concat()).await;

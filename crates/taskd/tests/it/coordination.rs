@@ -1,4 +1,4 @@
-//! `taskd coordination setup`: servers that run with its files form a quorum, and it says what they lack.
+//! `taskd coordination setup`: servers that run with its files form a quorum, and it reports what is missing.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -12,14 +12,14 @@ use crate::support::{Ran, run};
 
 const MEMBERS: &str = "127.0.0.21,127.0.0.22,127.0.0.23";
 
-/// Three JVMs on a busy machine take their time.
+/// Three JVMs start slowly on a busy machine.
 const WITHIN: Duration = Duration::from_secs(90);
 
 /// Starts a server as Debian's start script does.
 const START: &str = r#". "$1/environment"
 exec "$JAVA" -cp "$CLASSPATH" $JAVA_OPTS -Dzookeeper.log.dir="$ZOO_LOG_DIR" -Dzookeeper.root.logger="$ZOO_LOG4J_PROP" "$ZOOMAIN" "$ZOOCFG""#;
 
-/// Runs the command with these arguments, on machines that are loopback addresses.
+/// Runs the command with these arguments, with loopback addresses as the machines.
 async fn setup(ports: &str, arguments: &[&str]) -> Ran {
     let mut line = vec!["coordination", "setup", "--ports", ports, "--members", MEMBERS];
     line.extend(arguments);
@@ -53,7 +53,7 @@ async fn three_servers_with_its_files_form_a_quorum() {
         start(&mut server, &place);
         servers.push((server, place));
     }
-    // Exit code, whether a quorum stands, and what is missing.
+    // Returns the exit code, whether there is a quorum, and the problems.
     let check = async || {
         let ran = setup(&ports, &["--check", "-o", "json"]).await;
         let problems: Vec<String> = serde_json::from_value(ran.json()["problems"].clone()).unwrap();

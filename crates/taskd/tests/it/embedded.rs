@@ -1,4 +1,4 @@
-//! One machine: `taskd serve --embedded`, and `taskd keeper` by itself.
+//! A single machine: `taskd serve --embedded`, and a standalone `taskd keeper`.
 
 use std::convert::Infallible;
 use std::io::{Read, Write};
@@ -49,7 +49,7 @@ async fn one_node_is_enough_and_kill_9_costs_no_task() {
     std::fs::write(&gate, "").unwrap();
     assert_eq!(cluster.reaches(&runs, &["succeeded"]).await["attempt_count"], 1, "it has survived as well");
 
-    // The end is clean, and what comes after it as well.
+    // The shutdown is clean, and so is the next start.
     let (status, took) = cluster.nodes[0].stop().await;
     assert!(status.code() == Some(0) && took < Duration::from_secs(5), "{status} after {took:?}");
     cluster.nodes[0].spawn();
@@ -80,7 +80,7 @@ async fn a_taken_port_ends_the_node_and_says_what_to_do() {
     }
 }
 
-/// A disk that refuses a write is final: what was not written must not be acknowledged, by anybody.
+/// A failed disk write is fatal, because unwritten data must never be acknowledged.
 #[tokio::test]
 async fn a_failing_disk_ends_the_node_in_time() {
     let mut cluster = Cluster::embedded(|config| config.set("node.slots", "1"));
@@ -103,7 +103,7 @@ async fn a_failing_disk_ends_the_node_in_time() {
     );
 }
 
-/// Submits tasks that wait for ever, for ever: one that is refused may only have come at a bad moment.
+/// Endlessly submits tasks that never start. It continues after a rejection, which may be transient.
 async fn fill(address: &str) -> Infallible {
     let payload = "x".repeat(64 * 1024);
     let submit = ["task", "submit", "--addr", address, "--kind", "sleep", "--label", "node=n9"];
@@ -122,7 +122,7 @@ fn largest_file(dir: &Path) -> u64 {
     sizes.max().unwrap_or(0)
 }
 
-/// A `taskd keeper` process; killed when the test ends.
+/// A `taskd keeper` process, which is killed when the test finishes.
 pub(crate) struct Keeper {
     child: Child,
     address: String,
@@ -152,13 +152,13 @@ impl Keeper {
         Some(answer)
     }
 
-    /// Log of the keeper, which is killed.
+    /// Kills the keeper and returns its log.
     pub(crate) async fn killed(mut self) -> String {
         self.child.kill().unwrap();
         self.ended().await.1
     }
 
-    /// Exit code and log, once it has ended.
+    /// Waits until the keeper has exited, and returns its exit code and log.
     async fn ended(mut self) -> (Option<i32>, String) {
         let status = until("the keeper ends", SOON, async || self.child.try_wait().unwrap()).await;
         let mut log = String::new();
@@ -169,7 +169,7 @@ impl Keeper {
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        // Fails when it has ended.
+        // This fails if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -199,7 +199,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     assert_eq!(ran.code, 0, "{ran:?}");
     let id = ran.stdout.trim().to_owned();
 
-    // Killed and started again; told to stop and started again.
+    // Restart the keeper after SIGKILL, and then after SIGTERM.
     kill(Pid::from_raw(i32::try_from(keeper.child.id()).unwrap()), Signal::SIGKILL).unwrap();
     keeper.ended().await;
     until("the node says what to do", SOON, async || {
@@ -212,7 +212,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     let asked = Instant::now();
     let pid = Pid::from_raw(i32::try_from(keeper.child.id()).unwrap());
     kill(pid, Signal::SIGTERM).unwrap();
-    // As `timeout` does it, which tells the process and its group. It may have ended already.
+    // Signal twice, like `timeout`, which signals the process and its group. The process may have exited already.
     let _ = kill(pid, Signal::SIGTERM);
     let (code, log) = keeper.ended().await;
     assert!(code == Some(0) && asked.elapsed() < Duration::from_secs(5), "{:?}: {log}", asked.elapsed());
@@ -229,7 +229,7 @@ async fn a_keeper_by_itself_serves_nodes_and_keeps_what_they_wrote() {
     })
     .await;
 
-    // A write fails: that is the end of it, but not of the node.
+    // A failed write terminates the keeper, but not the node.
     until("a leader serves again", SOON, async || {
         (node.status().await?["health"] == "healthy").then_some(())
     })

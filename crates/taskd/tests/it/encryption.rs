@@ -1,4 +1,4 @@
-//! Certificates in a cluster: brought in step by step while tasks run, denied, and those of a browser's server.
+//! Certificates in a cluster: gradual rollout while tasks run, denial, and HTTPS certificates.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,7 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
-/// Writes the bundle of a node by `ca`.
+/// Writes a node's bundle, issued by `ca`.
 fn bundle(dir: &Path, ca: &Authority, node: &str) -> PathBuf {
     let issued = ca.issue(&Participant::Node(node.parse().unwrap()), 30, now_ms()).unwrap();
     let path = dir.join(format!("{node}.pem"));
@@ -25,7 +25,7 @@ fn bundle(dir: &Path, ca: &Authority, node: &str) -> PathBuf {
     path
 }
 
-/// Replaces a line of the node's configuration, and has it read again.
+/// Replaces a line of the node's configuration, and triggers a reload.
 fn reload(node: &Node, before: &str, after: &str) {
     let text = std::fs::read_to_string(node.config_path()).unwrap();
     assert!(text.contains(before), "{text}");
@@ -70,14 +70,14 @@ async fn a_living_cluster_comes_to_encryption_in_steps() {
     for node in &cluster.nodes {
         reload(node, "insecure = true\n", "insecure = true\n[tls.x]\n");
     }
-    // A file with a mistake changes nothing.
+    // An invalid file changes nothing.
     status(asked, "nothing has changed", |status| status["members"][0]["encryption"]["step"] == "accept")
         .await;
     for node in &cluster.nodes {
         reload(node, "[tls.x]\n", "");
         reload(node, "[tls]\n", "[tls]\npeers = \"dial\"\n");
     }
-    // n3 has the certificate of another CA, and the cluster goes on.
+    // n3 has a certificate from another CA, and the cluster keeps running.
     status(asked, "n3 is named", |status| {
         let summary = status["summary"].as_str().unwrap();
         status["health"] == "degraded"
@@ -132,7 +132,7 @@ async fn a_denied_certificate_is_out_at_once() {
     std::fs::write(&rules, "operator = [\"user:*\"]\ndenied = [\"cert:N2\"]\n").unwrap();
     cluster.node("n1").signal(Signal::SIGHUP);
     let mut bytes = Vec::new();
-    // An open connection ends, one way or the other.
+    // The open connection is closed, with or without an error.
     let _ = tokio::time::timeout(SOON, open.read_to_end(&mut bytes)).await.expect("it is closed");
     until("new connections are refused", SOON, async || {
         let (mut refused, mut told) = (connect().await.ok()?, Vec::new());
@@ -248,7 +248,7 @@ async fn browsers_need_no_certificate() {
     encrypted.write_all(request.as_bytes()).await.unwrap();
     let _ = tokio::time::timeout(SOON, encrypted.read_to_string(&mut answer)).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    // Probes on the machine itself may do without.
+    // Probes from the same machine may use plain HTTP.
     let (mut plain, mut answer) = (TcpStream::connect(&http).await.unwrap(), String::new());
     plain.write_all(request.as_bytes()).await.unwrap();
     tokio::time::timeout(SOON, plain.read_to_string(&mut answer)).await.unwrap().unwrap();

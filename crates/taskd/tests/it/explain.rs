@@ -1,5 +1,5 @@
-//! What `taskd cluster status` says during faults, by real nodes: the words, with their figures masked, and that what
-//! it says will happen does. Every sentence stands in `crates/diagnosis/src/snapshots`; here are those of cheap faults.
+//! The output of `taskd cluster status` on real nodes during faults: the messages, with their numbers masked, and whether their
+//! predictions hold. All messages are in `crates/diagnosis/src/snapshots`; these tests cover faults that are cheap to inject.
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -7,19 +7,19 @@ use crate::support::{Cluster, SOON, free_addresses, run_at};
 use harness::until;
 use nix::sys::signal::Signal;
 
-/// Long enough to be asked several times before a session expires, on a busy machine too.
+/// A session timeout that allows several status queries before it expires, even on a busy machine.
 const LONG: &str = "\"6s\"";
 
-/// What a machine with ten times the work that it can do adds to a claim and a recovery.
+/// The delay that a tenfold overloaded machine adds to a claim and a recovery.
 const NOISE: Duration = Duration::from_secs(5);
 
-/// The sentence and the line below it, figures masked: "for # s", "epoch #".
+/// The summary and the hint, with numbers masked: "for # s", "epoch #".
 #[derive(Debug)]
 struct Said {
     code: i32,
     summary: String,
     remedy: String,
-    /// The sentence as it was.
+    /// The unmasked summary.
     raw: String,
 }
 
@@ -31,7 +31,7 @@ async fn status(address: &str) -> Said {
     Said { code: ran.code, summary: mask(&raw), remedy: mask(remedy), raw }
 }
 
-/// Every figure before " s" and after "epoch " becomes `#`.
+/// Replaces every number before " s" or after "epoch " with `#`.
 fn mask(text: &str) -> String {
     let is_figure = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
     let words: Vec<_> = text.split(' ').collect();
@@ -48,7 +48,7 @@ fn mask(text: &str) -> String {
     masked.collect::<Vec<_>>().join(" ")
 }
 
-/// Asks until the masked sentence has `words` in it.
+/// Polls the status until the masked summary contains `words`.
 async fn says(address: &str, words: &str) -> Said {
     let mut heard: Vec<String> = Vec::new();
     let asking = async {
@@ -76,7 +76,7 @@ fn figures_are_masked_and_nothing_else() {
 #[tokio::test]
 async fn a_node_that_reaches_no_zookeeper_says_what_each_server_does() {
     let refuses = free_addresses(1).remove(0);
-    // Nobody ever accepts: the kernel does, and nothing is said.
+    // The kernel accepts connections, but nothing responds.
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = mute.local_addr().unwrap();
     let mut cluster = Cluster::prepare(1, |config| {
@@ -109,7 +109,7 @@ async fn a_node_that_reaches_no_zookeeper_says_what_each_server_does() {
             ],
         );
         assert!(!ran.stderr.contains("queued"), "words for writes: {ran:?}");
-        // Two seconds of patience; the rest is this machine's.
+        // The command's timeout is two seconds; the rest is a margin for a slow machine.
         assert!(ran.took < Duration::from_secs(4) + NOISE, "{ran:?}");
     }
     let write = run_at(&address, &["task", "submit", "--submit-timeout", "300ms", "--", "true"]).await;
@@ -138,7 +138,7 @@ async fn a_boot_and_a_recovery_that_take_their_time_are_named() {
     );
     cluster.nodes[1].spawn();
     let other = cluster.nodes[1].address.clone();
-    // Its deadline passes, its term counts as failed, and the next one leads.
+    // The leader's deadline expires, its term counts as failed, and the next candidate leads.
     let (leader, epoch) = cluster.leader(&cluster.nodes[1]).await;
     assert!(leader == "n2" && epoch > 1, "{leader} leads in epoch {epoch}");
     says(&other, "HEALTHY: n2 leads (epoch #)").await;
@@ -171,7 +171,7 @@ async fn a_silent_coordination_service_suspends_the_leader_and_then_it_gives_up(
     );
     let said = says(&other, "has been disconnected from").await;
     assert!(said.code == 3 && said.summary.starts_with("NO LEADER"), "{said:?}");
-    // Nobody is left who believes to lead, and the rows say so.
+    // No node considers itself the leader any longer, and the member rows show that.
     let ran = until("the leader was one", SOON, async || {
         let ran = run_at(&at, &["cluster", "status"]).await;
         ran.stdout.contains("was leader").then_some(ran)
@@ -222,7 +222,7 @@ async fn a_paused_leader_is_waited_for_and_the_named_one_takes_over() {
     .await;
     assert_eq!(new, next, "who was said to take over: {said:?}");
     assert!(heard.elapsed() < left + NOISE, "{:?} after {said:?}", heard.elapsed());
-    // It is a member no more once its session has expired; before that, it is one that does not answer.
+    // The node ceases to be a member once its session has expired; until then, it is an unresponsive member.
     cluster.node(&leader).signal(Signal::SIGCONT);
     cluster.healthy(3).await;
 }
@@ -236,7 +236,7 @@ async fn attempts_of_a_lost_leader_wait_for_their_fence_and_the_status_says_so()
     });
     let mut cluster = started.await;
     let mut ids = Vec::new();
-    // Enough for each node to get some.
+    // Submit enough tasks for each node to get some.
     for _ in 0..6 {
         ids.push(cluster.submit(&["--label", "pair=yes", "--", "sleep", "86397"]).await);
     }
@@ -262,7 +262,7 @@ async fn attempts_of_a_lost_leader_wait_for_their_fence_and_the_status_says_so()
     let said = says(&witness.address, &words).await;
     assert!(said.code == 3 && said.summary.starts_with("DEGRADED: n"), "{said:?}");
     assert!(said.remedy.contains(&format!("start taskd on {leader}")), "{said:?}");
-    // They run again, and the node alone is missing.
+    // The tasks run again, and only the missing node is reported.
     let missing = format!("; {leader} has been missing for # s");
     until("no attempt waits for its fence", SOON, async || {
         status(&witness.address).await.summary.ends_with(&missing).then_some(())

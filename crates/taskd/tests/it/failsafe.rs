@@ -59,7 +59,7 @@ pub(crate) async fn summary_with(cluster: &Cluster, text: &str) -> String {
     .await
 }
 
-/// A task that appends a line to a file ten times per second, until it is told to finish.
+/// A task that appends a line to a file ten times per second, until a marker file exists.
 pub(crate) struct Ticker {
     pub(crate) id: String,
     ticks: PathBuf,
@@ -227,7 +227,7 @@ async fn the_metric_shows_an_off_switch_while_earlier_promises_are_in_force() {
     .await;
 }
 
-/// Asks the first node whether it would promise a service to a holder that has this revision of the configuration.
+/// Queries whether the first node would promise a service to a holder that has this revision of the configuration.
 async fn trial(
     cluster: &Cluster,
     id: ClusterId,

@@ -1,5 +1,4 @@
-//! Somebody hears of a failure: a line in the leader's log, and a command that runs once for each, also while the leader is
-//! killed.
+//! Failure reporting: a line in the leader's log, and a hook that runs once per failure, even if the leader is killed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -42,7 +41,7 @@ async fn a_failure_is_named_in_the_log_and_runs_a_command() {
     let hook = hook["tasks"][0]["id"].as_str().unwrap().to_owned();
     cluster.reaches(&hook, &["succeeded"]).await;
 
-    // Its own replaces the general one, also by nothing. One that fails has none, and is named all the same.
+    // A task's own hook replaces the default one, even if it is empty. A failed hook has no hook, but is still logged.
     let quiet = submit(&["--on-failure", ""]).await;
     cluster.reaches(&quiet, &["failed"]).await;
     let id = submit(&["--name", "mine", "--on-failure", &note(&own)]).await;
@@ -50,7 +49,7 @@ async fn a_failure_is_named_in_the_log_and_runs_a_command() {
     let shown = cluster.cli(&["task", "show", &id]).await.stdout;
     assert!(shown.contains("on failure") && shown.contains("FAILED_TASK_ID"), "{shown}");
 
-    // Nobody has to hear of what a person has cancelled.
+    // A task that a user has canceled is not reported.
     let cancelled = cluster.submit(&["--delay", "1h", "--", "true"]).await;
     assert_eq!(cluster.cli(&["task", "cancel", &cancelled]).await.code, 0);
 
@@ -78,7 +77,7 @@ async fn each_failure_runs_its_command_once_although_the_leader_is_killed() {
     let mut cluster = Cluster::start(3).await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
     let said = cluster.dir.path().join("said");
-    // What runs on the leader would be lost with it, and wait for its fence.
+    // Tasks on the leader would be lost with it, and would wait for its fence.
     let elsewhere = format!("node!={leader}");
     let hook = note(&said);
     let mut batch = String::new();
@@ -89,7 +88,7 @@ async fn each_failure_runs_its_command_once_although_the_leader_is_killed() {
     }
     let file = cluster.dir.path().join("batch");
     std::fs::write(&file, batch).unwrap();
-    // Hooks would run there as well.
+    // Drain the leader, because hooks would also run there.
     let drained = cluster.cli(&["node", "drain", &leader]).await;
     assert_eq!(drained.code, 0, "{drained:?}");
     let submitted = cluster.cli(&["task", "submit", "--batch", file.to_str().unwrap()]).await;
@@ -103,7 +102,7 @@ async fn each_failure_runs_its_command_once_although_the_leader_is_killed() {
         cluster.reaches(id, &["failed"]).await;
     }
     grows_to(&said, TASKS).await;
-    // All hooks have ended: nothing more comes.
+    // Once all hooks have finished, no further lines can appear.
     until("every task has ended", SOON, async || {
         let open = ["task", "list", "--state", "queued,running,retrying", "-o", "json"];
         let open = cluster.cli(&open).await;

@@ -1,4 +1,4 @@
-//! Nodes that are stopped in order while tasks stream to them: no task waits for a node that has said goodbye.
+//! Graceful shutdowns during a stream of tasks: no task waits for a node that has announced its shutdown.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,19 +10,19 @@ use taskd::client::Client;
 
 use crate::support::{Cluster, SOON};
 
-/// Each of three nodes is stopped as often as there are ways to stop.
+/// Each of the three nodes is stopped once in each stop mode.
 const STOPS: usize = 9;
 const WAYS: [&str; 3] = ["kill", "drain", "leave"];
 const SUBMITTERS: usize = 8;
 
-/// Submits one task after the other, each when the one before has ended. Returns how many there were, and every attempt that
-/// neither succeeded nor was stopped with its node nor failed to begin.
+/// Submits tasks sequentially, each after the previous one has finished. Returns their number, and every attempt that neither
+/// succeeded nor was stopped with its node nor failed to start.
 async fn stream(addresses: String, over: &AtomicBool) -> (usize, Vec<String>) {
     let client = Client::connect(addresses.parse().unwrap()).await.unwrap();
     let (mut count, mut odd) = (0, Vec::new());
     while !over.load(Ordering::Relaxed) {
         let submitted = client.submit_spec(TaskSpec::new("noop", vec![]), SOON).await.unwrap();
-        // A submission whose answer was lost with its node is repeated, and finds its task.
+        // A submission whose response was lost with its node is retried, and finds the existing task.
         let (Submitted::Accepted { id } | Submitted::Existing { id, .. }) = submitted else {
             panic!("{submitted:?}")
         };
@@ -60,7 +60,7 @@ async fn stream(addresses: String, over: &AtomicBool) -> (usize, Vec<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: CPU-intensive"]
 async fn tasks_stream_on_while_one_node_after_the_other_is_restarted() {
-    // A task that waits for a fence does not end within this test.
+    // A task that waits for a fence does not finish within this test.
     let mut cluster = Cluster::prepare(3, |config| config.set("tasks.fence_after", "\"10m\"")).await;
     let way = |stop: usize| ("TASKD_TASKS__ON_STOP".to_owned(), WAYS[stop % WAYS.len()].to_owned());
     for (number, node) in cluster.nodes.iter_mut().enumerate() {
@@ -75,7 +75,7 @@ async fn tasks_stream_on_while_one_node_after_the_other_is_restarted() {
             let node = &mut cluster.nodes[stop % 3];
             let (status, _) = node.stop().await;
             assert!(status.success(), "{}: {status}", node.id);
-            // Each node comes to each way, and begins with another one.
+            // Each node uses every stop mode, starting with a different one.
             node.environment.extend([way(stop % 3 + stop / 3 + 1)]);
             node.spawn();
             cluster.healthy(3).await;

@@ -1,4 +1,4 @@
-//! What three nodes survive: a killed and a paused leader, a node that stays away, an outage of the coordination service.
+//! Faults that three nodes survive: a killed leader, a paused leader, a lost node, and an outage of the coordination service.
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ fn recorded(cluster: &Cluster, gate: &str) -> String {
     )
 }
 
-/// A script that tells when it has begun and when it ends, which it does once `gate` exists, with exit code 3.
+/// A script that prints a line when it starts and another when it exits, which it does with code 3 once `gate` exists.
 fn waits_for(cluster: &Cluster, gate: &str) -> String {
     let dir = cluster.dir.path().display();
     format!(
@@ -26,7 +26,7 @@ fn waits_for(cluster: &Cluster, gate: &str) -> String {
     )
 }
 
-/// Of each task: its attempts and what they wrote.
+/// Returns the recorded events of each task, with their attempt numbers.
 fn record(cluster: &Cluster) -> BTreeMap<String, Vec<(u32, String)>> {
     let mut tasks = BTreeMap::<_, Vec<_>>::new();
     for line in lines(&cluster.dir.path().join("record")) {
@@ -74,7 +74,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     let kept = [on(&others[0], "requeue").await, on(&others[1], "requeue").await];
     let (adopted, not_lost) = (on(&old, "requeue").await, on(&old, "fail").await);
     recorded_starts(&cluster, 8).await;
-    // Somebody waits for a task all the time, through the node that is about to die.
+    // A client waits for a task throughout, through the node that is about to be killed.
     let waiting = ["task", "submit", "--addr", &cluster.addresses_from(&old), "--wait", "--label"];
     let (label, script) = (format!("node={}", others[1]), waits_for(&cluster, "gate"));
     let waiting = taskd(&[&waiting[..], &[&label, "--", "sh", "-c", &script]].concat());
@@ -91,7 +91,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     assert!(words.stdout.contains("will take over"), "{words:?}");
     let (new, epoch) = cluster.leader(witness).await;
     assert!(new != old && epoch > old_epoch, "{new} (epoch {epoch}) after {old} (epoch {old_epoch})");
-    // Session timeout, tick, half a second; the rest is this machine's.
+    // The bound is the session timeout, a tick and half a second; the rest is a margin for a slow machine.
     assert!(killed.elapsed() < Duration::from_secs(3 + 5), "{:?}", killed.elapsed());
     let queued = cluster.submit(&["--", "true"]).await;
     cluster.reaches(&queued, &["succeeded"]).await;
@@ -109,7 +109,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     let waited = tokio::time::timeout(SOON, waiting.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(waited.status.code(), Some(3), "{waited:?}");
     assert_eq!(String::from_utf8_lossy(&waited.stdout), "begun\nended\n", "{waited:?}");
-    // Its daemon came back before the fence, and went on with them.
+    // The daemon restarted before the fence, and reattached to these attempts.
     for id in [&adopted, &not_lost] {
         assert_eq!(cluster.reaches(id, &["succeeded"]).await["attempt_count"], 1);
     }
@@ -120,7 +120,7 @@ async fn a_killed_leader_is_replaced_and_its_tasks_come_back() {
     nothing_overlapped_or_ran_after_success(&cluster);
 }
 
-/// What a leader that wakes up believes to know is old: it must not act on it.
+/// A leader that resumes after a pause has stale state, and must not act on it.
 #[tokio::test]
 async fn a_paused_leader_is_replaced_and_steps_down() {
     let cluster = Cluster::start(3).await;
@@ -135,7 +135,7 @@ async fn a_paused_leader_is_replaced_and_steps_down() {
 
     cluster.node(&old).signal(Signal::SIGSTOP);
     let witness = cluster.nodes.iter().find(|node| node.id != old).unwrap();
-    // This one is passed on to the leader that hears nothing, and again to the next one under the same id.
+    // This submission is forwarded to the paused leader, and then to its successor under the same ID.
     let submit = ["task", "submit", "--wait", "--", "echo", "done"];
     let submitted = run_at(&witness.address, &submit);
     let leads = until("another node leads", SOON, async || {
@@ -176,7 +176,7 @@ async fn an_outage_of_coordination_ends_nothing() {
     cluster.coordinator_mut().stop().await;
     let stopped = Instant::now();
     let submit = ["task", "submit", "--submit-timeout", "1s", "--", "true"];
-    // The log's write may still be under way when the lease ends: then nobody can know.
+    // The log write may still be in flight when the lease expires, in which case the outcome is unknown.
     let ran = run_at(&cluster.nodes[0].address, &submit).await;
     assert!(ran.code == 5 || ran.code == 6, "{ran:?}");
     until("every lease has ended", SOON, async || {
@@ -216,14 +216,14 @@ async fn an_outage_of_coordination_ends_nothing() {
     nothing_overlapped_or_ran_after_success(&cluster);
 }
 
-/// Each lost policy, when the daemon is gone and nobody starts it again.
+/// Tests each `on_lost` policy when the daemon is killed and never restarted.
 #[tokio::test]
 async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
     let started = Cluster::start_with(3, |config| {
         config.set("tasks.fence_after", "\"6s\"");
         if config.id != "n1" {
             config.set("node.labels", "{ pair = \"yes\" }");
-            // On a busy machine, a failover would outlast this short fence and end the other node's tasks too.
+            // On a busy machine, a failover would outlast this short fence and terminate the other node's tasks too.
             config.set("node.eligible", "false");
         }
     });
@@ -236,7 +236,7 @@ async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
     for policy in ["requeue", "requeue", "requeue", "requeue"] {
         ids.push(on(policy).await);
     }
-    // What it is found by among the processes of this machine: another such test may run.
+    // A unique argument identifies the process, because another instance of this test may be running.
     let sleeps = format!("86399.{:08}", std::process::id());
     let quick =
         cluster.submit(&["--label", "pair=yes", "--on-lost", "requeue-now", "--", "sleep", &sleeps]).await;
@@ -257,7 +257,7 @@ async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
         (ran.code == 0 && ran.json()["attempt_count"] == 2).then_some(())
     })
     .await;
-    // The shims of the dead daemon end their tasks at the deadline, so that nothing overlaps.
+    // The shims of the dead daemon terminate their tasks at the deadline, so that no attempts overlap.
     recorded_starts(&cluster, ids.len() + of_victim.len()).await;
     assert!(cluster.node(&victim).shims().is_empty(), "{:?}", cluster.node(&victim).shims());
     std::fs::write(cluster.dir.path().join("gate"), "").unwrap();
@@ -265,7 +265,7 @@ async fn a_node_that_stays_away_loses_its_tasks_after_the_fence() {
         let attempts = if of_victim.contains(id) { 2 } else { 1 };
         assert_eq!(cluster.reaches(id, &["succeeded"]).await["attempt_count"], attempts);
     }
-    // By the leader's clock, not by ours, which a busy machine holds up.
+    // Use the leader's timestamps, because a busy machine delays this test's own measurements.
     let again = async |id: &str| cluster.task(id).await["attempts"][1]["assigned_ms"].as_u64().unwrap();
     let at_once = again(&quick).await;
     for id in &of_victim {

@@ -15,7 +15,7 @@ async fn a_node_starts_on_a_full_disk() {
     cluster.nodes[0].spawn();
     cluster.healthy(1).await;
 
-    // The task fills the disk and ends while no daemon runs.
+    // The task fills the disk and exits while no daemon runs.
     let gate = cluster.dir.path().join("gate");
     let script = format!("echo up; until [ -e {gate:?} ]; do sleep 0.05; done; cat /dev/zero >scratch; true");
     let id = cluster.submit(&["--", "sh", "-c", &script]).await;

@@ -1,4 +1,4 @@
-//! What is remembered of tasks: lists of many of them, what happened to one, and how long any of it is kept.
+//! Task history: large listings, the timeline of one task, and retention.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::support::{Cluster, SOON};
 use harness::until;
 use serde_json::{Value, json};
 
-/// Submits `count` tasks that end at once and are named `NAME-0`, `NAME-1`, ….
+/// Submits `count` tasks that finish immediately and are named `NAME-0`, `NAME-1`, ….
 async fn many(cluster: &Cluster, name: &str, count: usize) {
     let file = cluster.dir.path().join("many.jsonl");
     let text: Vec<_> =
@@ -41,14 +41,14 @@ async fn thousands_of_tasks_are_listed_page_by_page() {
     })
     .await;
 
-    // More than one answer may hold.
+    // The list exceeds the size of one response.
     let all = list(&cluster, &["--limit", "100000"]).await;
     assert_eq!((&all["total"], &all["next"]), (&2_501.into(), &Value::Null));
     let newest: Vec<String> =
         ["scrub-1".to_owned()].into_iter().chain((0..2_500).rev().map(|n| format!("copy-{n}"))).collect();
     assert_eq!(names(&all), newest);
 
-    // Page by page, while more come, and another leader than the one that gave the cursor goes on.
+    // Page through the list while more tasks arrive, and continue under a different leader than the one that issued the cursor.
     let (mut seen, mut next): (Vec<String>, Option<String>) = (Vec::new(), None);
     for page in 0.. {
         let after = next.clone().unwrap_or_default();
@@ -129,7 +129,7 @@ async fn a_timeline_tells_what_happened_in_order() {
     ];
     assert_eq!(whats(&events), expected, "{events:#?}");
     let at = |event: usize| events[event]["at_ms"].as_u64().unwrap();
-    // What it was to wait for, it waited for; the first clock is the leader's alone.
+    // The task waited for its delay and its backoff. These times all come from the leader's clock.
     assert_eq!(events[1]["until_ms"].as_u64().unwrap(), at(0) + 300);
     assert!(at(2) >= at(0) + 300 && at(7) >= events[6]["until_ms"].as_u64().unwrap(), "{events:#?}");
     assert_eq!((&events[4]["clock"], &events[4]["attempt"]), (&"node".into(), &1.into()));
@@ -137,7 +137,7 @@ async fn a_timeline_tells_what_happened_in_order() {
     let leaders: Vec<_> = events.iter().filter(|event| event["clock"] == "leader").collect();
     assert!(leaders.is_sorted_by_key(|event| event["at_ms"].as_u64()), "{events:#?}");
 
-    // A person's cancel and a person's retry.
+    // A user cancels and then retries a task.
     let slow = cluster.submit(&["--", "sleep", "1000"]).await;
     cluster.reaches(&slow, &["running"]).await;
     assert_eq!(cluster.cli(&["task", "cancel", &slow]).await.code, 0);
@@ -155,7 +155,7 @@ async fn a_timeline_tells_what_happened_in_order() {
         "{text:?}"
     );
 
-    // What waits for others.
+    // A task with a dependency.
     let behind = cluster.submit(&["--after", &format!("{slow}:always"), "--", "true"]).await;
     assert_eq!(whats(&timeline(&behind).await), ["submitted", "blocked"]);
     assert_eq!(cluster.cli(&["task", "cancel", &slow]).await.code, 0);
@@ -186,7 +186,7 @@ async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
     cluster.cli(&["task", "show", &first]).await.refused(4, &["purged", "tasks.retention_*"]);
     let again = cluster.cli(&[&["task", "submit", "-o", "json"], &keyed[..]].concat()).await.json();
     assert_eq!((&again["id"], &again["existing"]), (&first.clone().into(), &true.into()), "{again}");
-    // And so for the leader after this one.
+    // The same applies under the next leader.
     assert!(cluster.nodes[0].stop().await.0.success());
     cluster.nodes[0].spawn();
     cluster.healthy(1).await;
@@ -195,7 +195,7 @@ async fn finished_tasks_are_forgotten_by_the_rules_and_their_keys_by_another() {
     assert!(left.contains("more-59") && !left.contains("more-0"), "the oldest go first: {left:?}");
 }
 
-/// Yesterday's failure is what people look for after a busy night, and so is the last run of what runs once a month.
+/// Users look for yesterday's failure after a busy night, and for the last run of a monthly schedule.
 #[tokio::test]
 async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task() {
     let mut cluster = Cluster::embedded(|config| {
@@ -253,7 +253,7 @@ async fn failures_and_last_runs_outlive_successes_and_output_goes_with_its_task(
     assert!(list.contains("failed"), "a triggered run is the last result: {list}");
 }
 
-/// By what they take of the coordination service, and by age.
+/// Retention is bounded by the size in the coordination service, and by age.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn finished_tasks_are_bounded_in_bytes_and_in_age() {
@@ -270,7 +270,7 @@ async fn finished_tasks_are_bounded_in_bytes_and_in_age() {
         for _ in 0..30 {
             ids.push(cluster.submit(&["--", "sh", "-c", &script]).await);
         }
-        // One that is not finished is nobody's to forget.
+        // An unfinished task is never purged.
         let open = cluster.submit(&["--delay", "1h", "--", "true"]).await;
         cluster.reaches(&ids[29], &["succeeded"]).await;
         let total = until("the oldest are forgotten", SOON, async || {

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::support::{Cluster, SOON, free_addresses};
 
-/// What the node has answered.
+/// An HTTP response of the node.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -37,7 +37,7 @@ async fn open(address: &str, request: &str, headers: &[&str], body: &str) -> Tcp
     };
     let more: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();
-    // In this version an answer is not cut into chunks, and ends with its connection.
+    // An HTTP/1.0 response is not chunked, and extends until the connection closes.
     let text = format!(
         "{request} HTTP/1.0\r\n{host}Content-Type: application/json\r\nContent-Length: {length}\r\n{more}\r\n{body}"
     );
@@ -57,7 +57,7 @@ async fn ask(address: &str, request: &str, body: &str) -> Answer {
     ask_with(address, request, &[], body).await
 }
 
-/// Reads until `text` has come, and returns everything up to then.
+/// Reads until `text` has arrived, and returns everything read so far.
 async fn hear(stream: &mut TcpStream, text: &str) -> String {
     let mut heard = Vec::new();
     let read = async {
@@ -83,7 +83,7 @@ async fn a_task_is_submitted_followed_listed_and_cancelled() {
     let mut events = open(at, "GET /v1/events", &[], "").await;
     hear(&mut events, "event: status\ndata: {").await;
 
-    // Text stays text, whatever it looks like.
+    // Markup and control characters in a name are treated as plain text.
     let name = "<b>\r\nX-Evil: 1\u{1b}[2J";
     let gate = cluster.dir.path().join("gate");
     let script = format!("echo up; until [ -e {} ]; do sleep 0.05; done; echo down", gate.display());
@@ -118,7 +118,7 @@ async fn a_task_is_submitted_followed_listed_and_cancelled() {
         "as the command line prints it"
     );
 
-    // A list goes on where it ended, and an order changes what it names.
+    // A list continues at its cursor, and a command changes the task that it names.
     let waits = json!({ "tasks": [{ "argv": ["true"], "labels": { "node": "n9" } }, { "kind": "noop", "name": "other" }] });
     let both = ask(at, "POST /v1/tasks", &waits.to_string()).await.json();
     let waiting = both["tasks"][0]["id"].as_str().unwrap().to_owned();

@@ -1,8 +1,8 @@
-//! The incident that this project is born from, replayed: a node has joined, runs, and is inside the recovery of the
-//! task database when ZooKeeper stalls for 3.4 s; the connection is lost and comes back with the same session. There,
-//! the boot failed, told its own server to stop, and waited for itself for ever while its session kept the leadership.
+//! A replay of the incident that motivated this project. A node has joined and is recovering the task database when ZooKeeper
+//! stalls for 3.4 s; the connection is lost and then restored with the same session. In the original incident, the boot failed,
+//! requested its own server to stop, and deadlocked while its session retained the leadership.
 //!
-//! Each node is behind a proxy of its own. `docs/internals/verification.md` says which mistake each test is about.
+//! Each node is behind its own proxy. `docs/internals/verification.md` maps each test to the bug that it covers.
 
 use std::cell::RefCell;
 use std::process::ExitStatus;
@@ -14,45 +14,45 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The seed's `kSessiontimeout`.
+/// The session timeout in the original incident (`kSessiontimeout`).
 const T: Duration = Duration::from_secs(4);
 
-/// Of the tests' ensembles and keepers.
+/// The tick of the tests' ensembles and keepers.
 const TICK: Duration = Duration::from_millis(500);
 
-/// "Exceeded deadline by 3394ms".
+/// The length of the original stall: "Exceeded deadline by 3394ms".
 const STALL: Duration = Duration::from_millis(3400);
 
-/// A leader serves this long after the cause of its absence has ended.
+/// The time within which a leader must serve after the fault has cleared.
 const BOUND: Duration = T.saturating_add(TICK).saturating_add(Duration::from_millis(500));
 
-/// What a machine with ten times the work that it can do adds to a claim and a recovery; alone they take 0.1 s.
+/// The delay that a tenfold overloaded machine adds to a claim and a recovery, which otherwise take 0.1 s.
 const NOISE: Duration = Duration::from_secs(3);
 
-/// The default of `stop.deadline`, and what the watchdog and a busy machine may add.
+/// The default of `stop.deadline`, plus a margin for the watchdog and a busy machine.
 const STOPPED_BY: Duration = Duration::from_millis(5000 + 500);
 
-/// How often a replay is tried again in which a slow machine lost the session that the seed's node kept.
+/// Number of tries of a replay, because a slow machine can lose the session that survived in the original incident.
 const TRIES: usize = 4;
 
-/// A task that is submitted while nobody leads.
+/// A task that is submitted while there is no leader.
 const SUBMIT: [&str; 6] = ["task", "submit", "--wait", "--", "echo", "done"];
 
-/// `serve`: the watchdog ended the process.
+/// The exit code of `serve` when the watchdog has terminated the process.
 const WEDGED: i32 = 70;
 
-/// What the node logs when its recovery has read the log, where a failpoints makes it hang, and when its boot fails.
+/// Log messages of the node: when its recovery has read the log, which is where a failpoint hangs it, and when its boot fails.
 const HANGS: &str = "task log open";
 const BOOT_FAILED: &str = "dispatcher recovery failed epoch=";
 const RESIGNS: &str = "resigning leadership";
 
-/// How far the recovery gets, in bytes that ZooKeeper sends on its data session.
+/// The progress of the recovery before the stall, in bytes that ZooKeeper sends on its data session.
 const CONNECTING: u64 = 0;
 
-/// The session is there with the answers to the connect request and to the client's first ping (41 and 20 bytes).
+/// The session exists after the responses to the connect request and to the client's first ping (41 and 20 bytes).
 const READING: u64 = 60;
 
-/// Parts of log lines that tell the story.
+/// Substrings that select the log lines for the timeline.
 const STORY: [&str; 22] = [
     "state change",
     "joined the cluster as",
@@ -85,7 +85,7 @@ struct Incident {
     story: Story,
 }
 
-/// What the test itself did.
+/// The test's own actions, for the timeline.
 #[derive(Default)]
 struct Story(RefCell<Vec<String>>);
 
@@ -118,14 +118,14 @@ impl Drop for Incident {
     }
 }
 
-/// When SIGTERM comes.
+/// The time at which SIGTERM is sent.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
     /// This long after the stall began.
     IntoTheStall(Duration),
-    /// The node has just said that its boot has failed.
+    /// The node has just logged that its boot has failed.
     BootFailed,
-    /// This long after the connection came back.
+    /// This long after the connection was restored.
     AfterTheReturn(Duration),
 }
 
@@ -138,7 +138,7 @@ impl Incident {
         let prepared = Cluster::behind_proxies(3, |config| {
             config.set("coordination.session_timeout", &format!("\"{}s\"", T.as_secs()));
             config.set("election.hold_down_max", "\"2s\"");
-            // What stalls is to be the recovery of the term itself.
+            // The stall must hit the term's own recovery.
             config.set("election.head_start", "false");
             change(config);
         });
@@ -156,14 +156,14 @@ impl Incident {
         self.cluster.nodes.iter().find(|node| node.id != victim && node.runs()).unwrap()
     }
 
-    /// The last member that does not lead, like the seed's.
+    /// Returns the last member that does not lead, as in the original incident.
     async fn follower(&self) -> String {
         let status = self.cluster.healthy(3).await;
         let leader = status["leader"]["node"].as_str().unwrap();
         self.cluster.nodes.iter().rfind(|node| node.id != leader).unwrap().id.clone()
     }
 
-    /// Waits until the other two are the cluster, as one of them sees it; `victim` runs, and is no part of it.
+    /// Waits until the other two nodes form the cluster, according to one of them. `victim` runs but is not a member.
     async fn healthy_without(&self, victim: &str) -> Value {
         let what = format!("the others do without {victim}");
         until(&what, SOON, async || {
@@ -175,7 +175,7 @@ impl Incident {
         .await
     }
 
-    /// The control session of a node that is connected.
+    /// Waits until a node is connected, and returns its control session.
     async fn session(&self, id: &str) -> String {
         let what = format!("{id} is connected");
         until(&what, SOON, async || {
@@ -187,14 +187,15 @@ impl Incident {
         .await
     }
 
-    /// Hands the leadership over to `victim` until `done`; nobody waits for the answer, which a leader gives that serves.
+    /// Requests a handover to `victim` until `done` resolves. The response is not awaited, because only a serving leader sends
+    /// it.
     async fn hand_over(&self, victim: &str, done: impl Future<Output = ()>) {
         let addresses = self.cluster.addresses_from(&self.witness(victim).id);
         let handing = async {
             loop {
                 let ran = run_at(&addresses, &["cluster", "handover", "--to", victim]).await;
-                // Refused as long as it is held down, or not a candidate yet. After a success, a second request would wait for
-                // the next leader and depose it.
+                // The request is rejected while `victim` is held down or not yet a candidate. After a success, a second request
+                // would wait for the next leader and depose it.
                 sleep(if ran.code == 0 { NOISE } else { Duration::from_millis(100) }).await;
             }
         };
@@ -205,7 +206,7 @@ impl Incident {
         }
     }
 
-    /// Elects `victim`, and ZooKeeper stalls for it while its recovery is connecting or reading.
+    /// Elects `victim`, and stalls its ZooKeeper connection while its recovery is connecting or reading.
     async fn stalled_in_recovery(&self, victim: &str, recovered: u64) -> Instant {
         let proxy = self.proxy(victim);
         proxy.stall_at_next_connection(recovered);
@@ -214,7 +215,7 @@ impl Incident {
         Instant::now()
     }
 
-    /// Elects `victim`, whose boot hangs where it was told to; then ZooKeeper stalls.
+    /// Elects `victim`, whose boot hangs at its failpoint, and then stalls its ZooKeeper connection.
     async fn stalled_in_its_hanging_boot(&self, victim: &str) -> Instant {
         let before = self.cluster.node(victim).log().matches(HANGS).count();
         self.hand_over(victim, self.cluster.node(victim).logged(HANGS, before + 1, SOON)).await;
@@ -223,8 +224,8 @@ impl Incident {
         Instant::now()
     }
 
-    /// Waits until somebody whom `suits` serves as leader, as a bystander sees it, and checks the bound: no look that
-    /// began later than that may miss it. (A look takes a second where a process takes half of it to start.)
+    /// Waits until `witness` reports a serving leader that `suits` accepts, and checks the bound: every status query that starts
+    /// after it must find the leader. (A query can take a second if starting a process takes half of that.)
     async fn leads_within(
         &self,
         witness: &Node,
@@ -249,7 +250,7 @@ impl Incident {
         }
     }
 
-    /// ZooKeeper stalls for the seed's time while a node that was just elected recovers. Whether its session survived.
+    /// Stalls ZooKeeper for `STALL` while a newly elected node recovers. Returns whether its session survived.
     async fn replay(&self, recovered: u64, boot_fails: bool) -> bool {
         let victim = self.follower().await;
         let (node, witness) = (self.cluster.node(&victim), self.witness(&victim));
@@ -257,7 +258,7 @@ impl Incident {
         let failures = node.log().matches(BOOT_FAILED).count();
         let stalled = self.stalled_in_recovery(&victim, recovered).await;
         let submitted = run_at(&witness.address, &SUBMIT);
-        // "Initializing LocalVIPDb" for the second time, and ok.
+        // A second daemon must be rejected. In the original incident, "Initializing LocalVIPDb" succeeded twice.
         let serve = ["serve", "--config", node.config_path().to_str().unwrap()];
         let opened_twice = run(&serve);
         let recovery = async {
@@ -286,7 +287,7 @@ impl Incident {
         true
     }
 
-    /// The same with SIGTERM to the node, at a moment before, while or after its boot fails at the connection's return.
+    /// Like `replay`, with SIGTERM to the node before, while or after its boot fails when the connection is restored.
     async fn replay_and_stop(&mut self, moment: Moment, times: usize) {
         let victim = self.follower().await;
         let session = self.session(&victim).await;
@@ -306,7 +307,7 @@ impl Incident {
             match moment {
                 Moment::IntoTheStall(offset) => sleep_until(stalled + offset).await,
                 Moment::AfterTheReturn(offset) => sleep_until(stalled + STALL + offset).await,
-                // On a slow machine, the term may end with the control session instead.
+                // On a slow machine, the control session may expire first, which also terminates the term.
                 Moment::BootFailed => node.logged(RESIGNS, resignations + 1, SOON).await,
             }
             story.tell(&format!("SIGTERM, {times} times"));
@@ -318,14 +319,14 @@ impl Incident {
         let since = returned.max(Instant::now());
         self.story.tell(&format!("{victim} has ended: {status}"));
         self.leads_within(self.witness(&victim), BOUND, since, |leader| leader != victim).await;
-        // Nothing is left of it: neither its member node nor its candidacy.
+        // Neither the victim's member node nor its candidacy remains.
         self.cluster.healthy_without(&victim, 2).await;
         self.proxy(&victim).heal();
         self.cluster.node_mut(&victim).spawn();
         self.cluster.healthy(3).await;
     }
 
-    /// Starts a follower anew, with a fault in it.
+    /// Restarts a follower with failpoints.
     async fn follower_with_failpoints(&mut self, failpoints: &str) -> String {
         let victim = self.follower().await;
         let (status, took) = self.cluster.node_mut(&victim).stop().await;
@@ -335,7 +336,7 @@ impl Incident {
         victim
     }
 
-    /// Whatever became of it: it stops when told to, or has ended as a wedged process does. Then all is well again.
+    /// Checks that `victim` stops on request or was terminated by the watchdog, and then restores the cluster.
     async fn end(&mut self, victim: &str) {
         let node = self.cluster.node_mut(victim);
         match node.has_ended() {
@@ -350,12 +351,12 @@ impl Incident {
     }
 }
 
-/// In time, by request, and without a process left behind.
+/// Checks that a node stopped in time, with exit code 0, and left no process behind.
 fn stopped_well(node: &Node, status: ExitStatus, took: Duration, moment: &str) {
     stopped_as(0, node, status, took, moment);
 }
 
-/// The same with another exit code.
+/// Like `stopped_well`, with another exit code.
 fn stopped_as(code: i32, node: &Node, status: ExitStatus, took: Duration, moment: &str) {
     eprintln!("{moment}: {} ended with {status} after {took:?}", node.id);
     assert!(took < STOPPED_BY, "{moment}: {} took {took:?} to stop", node.id);
@@ -363,12 +364,12 @@ fn stopped_as(code: i32, node: &Node, status: ExitStatus, took: Duration, moment
     assert!(node.shims().is_empty(), "{moment}: {} left {:?}", node.id, node.shims());
 }
 
-/// As the protocol has it.
+/// Converts a session ID to its representation in the protocol.
 fn id_of(session: &str) -> i64 {
     u64::from_str_radix(session.trim_start_matches("0x"), 16).unwrap().cast_signed()
 }
 
-/// A connection that is lost for less than a session lasts is no reason to fail a boot, and none to lead in name only.
+/// A disconnection that is shorter than the session timeout neither fails a boot nor leaves a leader that does not serve.
 #[tokio::test]
 async fn the_seed_replayed() {
     let mut incident = Incident::start().await;
@@ -388,7 +389,7 @@ async fn the_seed_replayed() {
     }
 }
 
-/// The boot does fail: its data session is gone when the connection comes back, with the control session as it was.
+/// The boot fails, because its data session has expired when the connection is restored. The control session survives.
 #[tokio::test]
 async fn the_seed_replayed_with_a_boot_that_fails() {
     let incident = Incident::start().await;
@@ -400,7 +401,7 @@ async fn the_seed_replayed_with_a_boot_that_fails() {
     panic!("no session outlived a stall of {STALL:?}: too slow a machine for this test");
 }
 
-/// ZooKeeper stalls for everybody: nobody can take over, and followers, who say less to it, may lose their sessions.
+/// ZooKeeper stalls for all nodes, so none can take over. Followers send fewer requests, and may lose their sessions.
 #[tokio::test]
 async fn the_stall_hits_every_node() {
     let incident = Incident::start().await;
@@ -419,7 +420,7 @@ async fn the_stall_hits_every_node() {
     incident.cluster.healthy(3).await;
 }
 
-/// Then another node leads by the bound, counted from the moment when the connection was last there.
+/// Another node leads within the bound, measured from the start of the stall.
 #[tokio::test]
 async fn the_connection_does_not_come_back() {
     let mut incident = Incident::start().await;
@@ -435,8 +436,8 @@ async fn the_connection_does_not_come_back() {
     stopped_well(node, status, took, "without ZooKeeper");
 }
 
-/// The seed's order, stop first: told to stop, its boot still under way or about to fail, the connection coming back in
-/// the middle of the leave.
+/// The stop comes first, as in the original incident: the boot is still in progress or about to fail, and the connection is
+/// restored while the node is leaving.
 #[tokio::test]
 async fn a_stop_before_the_boot_has_failed() {
     let mut incident = Incident::start().await;
@@ -445,7 +446,7 @@ async fn a_stop_before_the_boot_has_failed() {
     }
 }
 
-/// The other order: the boot has failed, its term is being given up, and then the stop comes, twice.
+/// The boot fails first, and the stop is requested twice while the term is being released.
 #[tokio::test]
 async fn a_stop_once_the_boot_has_failed() {
     let mut incident = Incident::start().await;
@@ -454,8 +455,8 @@ async fn a_stop_once_the_boot_has_failed() {
     incident.replay_and_stop(Moment::AfterTheReturn(Duration::from_millis(150)), 1).await;
 }
 
-/// A boot that hangs as `failpoints` says, a stall in the middle of it, and the connection's return: one that may lead then
-/// leads within the bound.
+/// Hangs a boot with `failpoints`, stalls ZooKeeper meanwhile, and restores the connection. A node that `may_lead` accepts must
+/// then lead within the bound.
 async fn hanging_boot(mut incident: Incident, failpoints: &str, may_lead: impl Fn(&str, &str) -> bool) {
     let victim = incident.follower_with_failpoints(failpoints).await;
     incident.cluster.healthy(3).await;
@@ -468,15 +469,15 @@ async fn hanging_boot(mut incident: Incident, failpoints: &str, may_lead: impl F
     incident.end(&victim).await;
 }
 
-/// The boot hangs at an await point: the election takes the term from a node that does not come to serve.
+/// The boot hangs at an await point. The election revokes the term of a node that does not start serving.
 #[tokio::test]
 async fn a_boot_that_never_ends_is_given_up_by_its_deadline() {
     let incident = Incident::start_with(|config| config.set("election.serve_deadline", "\"3s\"")).await;
     hanging_boot(incident, "hold:dispatcher.recover", |leader, victim| leader != victim).await;
 }
 
-/// The boot blocks a thread for ever, as the seed's did: no await point is left at which anything could end it. The
-/// node ends by itself, or as it is told to.
+/// The boot blocks a thread forever, as in the original incident, so there is no await point at which to abort it. The node exits
+/// either on its own or after a stop request.
 async fn wedged_boot(told_to_stop: bool) {
     let mut incident = Incident::start().await;
     let victim = incident.follower_with_failpoints("wedge:dispatcher.recover").await;
@@ -502,13 +503,13 @@ async fn wedged_boot(told_to_stop: bool) {
     let ((status, took, ended), returned) = tokio::join!(ends, returns);
     story.tell(&format!("{victim} has ended: {status}"));
     if told_to_stop {
-        // The boot has blocked its thread for 4 s before the stop has taken 5.
+        // The watchdog's limit of 4 s is reached before the stop deadline of 5 s.
         stopped_as(WEDGED, node, status, took, "in a boot that blocks its thread");
     } else {
         assert_eq!(status.code(), Some(WEDGED), "{victim} ends by itself: {status}");
         assert!(node.shims().is_empty(), "{victim} left {:?}", node.shims());
     }
-    // Nobody closes a session under what may be alive: it may have to expire.
+    // A session is never closed while its work may still be running, so it may have to expire.
     let witness = incident.witness(&victim);
     incident.leads_within(witness, BOUND, ended.max(returned), |leader| leader != victim).await;
     incident.cluster.node_mut(&victim).spawn();
@@ -525,13 +526,13 @@ async fn a_stop_while_the_boot_blocks_its_thread() {
     wedged_boot(true).await;
 }
 
-/// The boot blocks its thread and goes on after 3 s: by then it may be taken for wedged, or finish, but not just hang.
+/// The boot blocks its thread for 3 s. It may be declared wedged or may finish, but it must not hang.
 #[tokio::test]
 async fn a_boot_that_blocks_its_thread_for_a_while() {
     hanging_boot(Incident::start().await, "block:dispatcher.recover=3s", |_, _| true).await;
 }
 
-/// A node whose runner boots is nobody yet: no member, no candidate, no leader, whatever ZooKeeper and its thread do.
+/// A node whose runner is booting is not a member, a candidate or a leader, even if ZooKeeper stalls or its thread blocks.
 #[tokio::test]
 async fn a_runner_that_does_not_come_to_run_leads_nobody() {
     let mut incident = Incident::start().await;
@@ -557,7 +558,7 @@ async fn a_runner_that_does_not_come_to_run_leads_nobody() {
     }
 }
 
-/// The next leader's ZooKeeper stalls while it reads ahead: whoever leads goes on leading, and tasks run.
+/// ZooKeeper stalls for the next leader while it reads ahead. The current leader continues to lead, and tasks run.
 #[tokio::test]
 async fn a_stall_while_the_next_leader_reads_ahead_costs_no_leadership() {
     let incident = Incident::start_with(|config| config.set("election.head_start", "true")).await;
@@ -579,7 +580,7 @@ async fn a_stall_while_the_next_leader_reads_ahead_costs_no_leadership() {
         proxy.heal();
     };
     let (handed, ()) = tokio::join!(handing, meanwhile);
-    // Whether it could take over by then is another question.
+    // The handover itself may or may not have succeeded by then.
     assert!(matches!(handed.code, 0 | 1 | 5 | 6), "{handed:?}");
     incident.cluster.healthy(3).await;
 }

@@ -1,4 +1,4 @@
-//! Nodes inside another program: own task services, no signal handler, nothing that is shared by the process.
+//! Nodes that are embedded in an application: custom task services, no signal handler, and no process-wide state.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ fn config(id: &str, address: &str, hosts: &str, dir: &Path) -> Config {
 }
 
 async fn start(config: Config, count: &Count) -> NodeHandle {
-    // The test's own executable is no taskd.
+    // The test executable is not `taskd`, so it cannot act as the shim.
     let shim =
         ShimProgram { program: PathBuf::from(env!("CARGO_BIN_EXE_taskd")), args: vec!["shim".to_owned()] };
     Node::builder(config).task_service("count", count.clone()).shim(shim).start().await.unwrap()
@@ -63,15 +63,15 @@ async fn run(client: &Client, spec: TaskSpec) -> TaskView {
     .await
 }
 
-/// The signals that this process catches, as the kernel tells.
+/// Returns the mask of the signals that this process catches, according to the kernel.
 fn caught_signals() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
     u64::from_str_radix(line.trim(), 16).unwrap()
 }
 
-/// The names of this process's threads, without those of the test's own runtime, and without those that the ZooKeeper
-/// client's socket library keeps for ever: one for its sockets, and a pool that asks the resolver (ADR 10).
+/// Returns the names of this process's threads, except those of the test's own runtime and those that the ZooKeeper client's
+/// socket library never stops: one for its sockets, and a pool for name resolution (ADR 10).
 fn threads() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let mut names: Vec<_> =
@@ -117,7 +117,7 @@ async fn a_node_with_its_own_coordination_service_ends_with_it() {
 async fn an_embedded_node_runs_the_programs_own_tasks() {
     let coordinator = harness::coordinator().await;
     let dir = tempfile::tempdir().unwrap();
-    // The test kit may wait for child processes, for which tokio catches SIGCHLD, and has threads of its own; nodes add
+    // The test harness has its own threads and may wait for child processes, for which tokio catches SIGCHLD. Nodes must add
     // nothing to that.
     let (signals, threads_before) = (caught_signals(), threads());
 
@@ -146,7 +146,7 @@ async fn an_embedded_node_runs_the_programs_own_tasks() {
     let counted = first.bytes.load(Ordering::Relaxed) + second.bytes.load(Ordering::Relaxed);
     assert_eq!(counted, 7, "each payload was counted once");
 
-    // Each node is stopped by itself: the leader first, while it has a task of its own program.
+    // Stop the nodes separately: the leader first, while it runs an in-process task.
     let sleep = serde_json::to_vec(&SleepPayload { ms: 600_000 }).unwrap();
     let mut ids = Vec::new();
     for _ in 0..2 {
@@ -174,7 +174,7 @@ async fn an_embedded_node_runs_the_programs_own_tasks() {
         })
         .await;
     }
-    // Whoever may ask for the stop need not own the node.
+    // Requesting a stop does not require ownership of the node.
     follows.stop_requester().request();
     let report = timeout(Duration::from_secs(6), follows.join()).await.unwrap();
     assert!(report.is_clean(), "{report:?}");

@@ -1,6 +1,6 @@
-//! What people run, as they run it: the built program, nodes as processes, clusters on a keeper or on ZooKeeper.
+//! End-to-end tests of the built binary: nodes as processes, and clusters on a keeper or on ZooKeeper.
 //!
-//! One program, since each one takes its time to be built.
+//! All tests share one executable, because each executable is slow to build.
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it stands, in its helpers too")]
 

@@ -1,4 +1,4 @@
-//! With a fault made, the metrics take the values that the alerts look for (`etc/prometheus/taskd.rules.yml`).
+//! Each injected fault gives the metrics the values that trigger its alert (`etc/prometheus/taskd.rules.yml`).
 
 mod documented;
 
@@ -12,7 +12,7 @@ use taskd::{Config, Node, NodeHandle};
 
 use crate::support::{Cluster, SESSION_TIMEOUT, SOON, free_addresses};
 
-/// Joins the cluster as the node `w`, inside this program.
+/// Joins the cluster as the node `w`, embedded in this process.
 async fn join(cluster: &Cluster) -> NodeHandle {
     let hosts = cluster.coordinator().hosts();
     // The tests' coordination service may be a chroot in a shared one.
@@ -36,7 +36,7 @@ async fn value(node: &NodeHandle, series: &str) -> Option<f64> {
     line.map(|value| value.parse().unwrap())
 }
 
-/// Waits until the value of a series is what an alert looks for.
+/// Waits until the value of a series satisfies `wanted`.
 async fn becomes(node: &NodeHandle, series: &str, wanted: impl Fn(f64) -> bool) {
     until(series, SOON, async || value(node, series).await.filter(|value| wanted(*value))).await;
 }
@@ -44,7 +44,7 @@ async fn becomes(node: &NodeHandle, series: &str, wanted: impl Fn(f64) -> bool) 
 #[tokio::test]
 async fn each_fault_shows_in_the_metrics_that_its_alert_reads() {
     let mut cluster = Cluster::start_with(2, |config| {
-        // So that `w` is the next leader, and the only one that can have an address.
+        // This makes `w` the next leader, and the only node that can hold an address.
         if config.id == "n2" {
             config.set("node.eligible", "false");
         }

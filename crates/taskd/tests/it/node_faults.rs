@@ -1,4 +1,4 @@
-//! What a node cannot do, and what a planned stop ends, costs no task anything: the node says so and is passed over until it can.
+//! Node faults and planned stops are not charged to tasks: the node reports its fault, and gets no tasks until it recovers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,10 +13,10 @@ use serde_json::Value;
 const TASKS: usize = 20;
 /// Tasks that are submitted while two nodes have a fault.
 const MANY_TASKS: usize = 1_000;
-/// Each is a process with a supervisor, on a machine that may be busy.
+/// Each task is a process with a shim, on a machine that may be busy.
 const MANY_TASKS_WITHIN: Duration = Duration::from_secs(150);
 
-/// Submits so many tasks of a line of a batch at once; their ids.
+/// Submits `tasks` copies of a batch line in one batch, and returns their IDs.
 async fn submit(cluster: &Cluster, line: &str, tasks: usize) -> Vec<String> {
     let path = cluster.dir.path().join("batch");
     fs::write(&path, format!("{line}\n").repeat(tasks)).unwrap();
@@ -27,7 +27,7 @@ async fn submit(cluster: &Cluster, line: &str, tasks: usize) -> Vec<String> {
     ids
 }
 
-/// Submits short tasks that may be retried twice, all at once, and waits until each has succeeded.
+/// Submits a batch of short tasks that may be retried twice, and waits until each has succeeded.
 async fn succeed(cluster: &Cluster, tasks: usize) -> Vec<Value> {
     let line = r#"{"command": ["sleep", "0.1"], "retries": 2, "retry_backoff": "100ms"}"#;
     let mut ended = Vec::new();
@@ -39,7 +39,7 @@ async fn succeed(cluster: &Cluster, tasks: usize) -> Vec<Value> {
     ended
 }
 
-/// Waits until every node says first of all that `node` takes no tasks, and why.
+/// Waits until the summary of every node reports that `node` accepts no tasks, and why.
 async fn unfit(cluster: &Cluster, node: &str, why: &str) {
     for asked in &cluster.nodes {
         let mut status = Value::Null;
@@ -76,7 +76,7 @@ async fn a_full_disk_costs_no_task_anything() {
     }
     unfit(&cluster, "n2", "No space left on device").await;
 
-    // What only that node could run waits, says why, and runs once there is room again.
+    // A task that only this node can run waits with an explanation, and runs once the disk has space again.
     let id = cluster.submit(&["--require", "node=n2", "--", "true"]).await;
     let why = cluster.cli(&["task", "why", &id]).await;
     assert!(
@@ -87,7 +87,7 @@ async fn a_full_disk_costs_no_task_anything() {
     cluster.reaches(&id, &["succeeded"]).await;
     cluster.healthy(2).await;
 
-    // An idle node finds out before a task does.
+    // An idle node detects the fault before a task does.
     disk.fill().unwrap();
     unfit(&cluster, "n2", "No space left on device").await;
 }
@@ -103,7 +103,7 @@ async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour
     disk.fill().unwrap();
     cluster.node("n3").set_clock(3_600);
 
-    // No retries, and what is lost is not run again: any fault that is charged to a task ends it.
+    // The tasks have no retries and fail if lost, so any fault that is charged to a task is final.
     submit(&cluster, r#"{"command": ["true"], "on_lost": "fail"}"#, MANY_TASKS).await;
     let mut states = BTreeMap::new();
     until("every task is over", MANY_TASKS_WITHIN, async || {
@@ -118,7 +118,7 @@ async fn a_thousand_tasks_succeed_beside_a_full_disk_and_a_clock_that_is_an_hour
     .await;
     assert_eq!(states, BTreeMap::from([("succeeded".to_owned(), MANY_TASKS)]));
 
-    // In the first lines: what is the matter, and what to do.
+    // The first two lines give the problem and the hint.
     let says = ["n2 is not accepting tasks", "No space left on device", "n3's clock is 60 min ahead of"];
     for asked in &cluster.nodes {
         let mut told = String::new();
@@ -153,7 +153,7 @@ async fn a_missing_directory_and_a_missing_program_of_taskd_are_the_nodes_fault(
     fs::rename(&away, &runner).unwrap();
     cluster.healthy(2).await;
 
-    // While it is being replaced there is none, and then half of one. What has loaded it before goes on.
+    // While the binary is being replaced, it is first missing and then incomplete. Processes that have loaded it keep working.
     let there = async || {
         let id = cluster.submit(&["--require", "node=n2", "--", "true"]).await;
         let task = cluster.reaches(&id, &["succeeded", "dead", "failed"]).await;
@@ -178,7 +178,7 @@ async fn a_missing_directory_and_a_missing_program_of_taskd_are_the_nodes_fault(
     there().await;
 }
 
-/// What the task has named itself is its own fault, and the nodes stay fit.
+/// A missing command or directory is the task's fault, and the nodes stay healthy.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_missing_program_of_the_task_is_the_tasks_fault() {
@@ -202,7 +202,7 @@ async fn a_user_is_a_capability_of_a_node() {
     let cluster = Cluster::start_with(3, |config| {
         let users = match config.id.as_str() {
             "n1" => r#"["nobody"]"#,
-            // Allowed, and not there.
+            // This user is allowed but does not exist.
             "n2" => r#"["no-such-user"]"#,
             _ => "[]",
         };
@@ -224,7 +224,7 @@ async fn a_user_is_a_capability_of_a_node() {
     cluster.healthy(3).await;
 }
 
-/// One more than a task with these retries may lose.
+/// There is one more restart than the task has attempts.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn orderly_restarts_do_not_use_up_the_retries_of_a_long_task() {

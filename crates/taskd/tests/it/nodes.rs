@@ -1,11 +1,11 @@
-//! What a cluster knows of its nodes: their names, who is missing, and who only looks like one of them.
+//! Cluster membership: node names, missing nodes, and copies of a node.
 
 use std::process::Command;
 
 use crate::support::{Cluster, SOON, run_at};
 use harness::until;
 
-/// The health, and the whole status as text.
+/// Returns the health, and the whole status as text.
 async fn status(cluster: &Cluster, node: &str) -> (String, String) {
     let status = cluster.node(node).status().await.unwrap_or_default();
     (status["health"].as_str().unwrap_or_default().to_owned(), status.to_string())
@@ -35,7 +35,7 @@ async fn a_node_that_died_is_missed_until_it_is_back_or_forgotten() {
     cluster.node_mut(&lost).spawn();
     cluster.healthy(3).await;
 
-    // One that is stopped in order is no alarm, and its successor misses nobody either.
+    // A gracefully stopped node does not degrade the cluster.
     assert!(cluster.node_mut(&stopped).stop().await.0.success());
     cluster.healthy(2).await;
     let (_, text) = status(&cluster, &leader).await;
@@ -86,7 +86,7 @@ async fn the_task_of_a_dead_node_is_released_long_before_its_fence() {
     .await;
 }
 
-/// "One more node on this machine", or a cloned disk: the copy takes its original's tasks and leadership for its own.
+/// A copied data directory or a cloned disk must not take over the tasks and the leadership of its original.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_copy_of_a_live_data_directory_ends_nothing_and_starts_once_the_original_has_gone() {
@@ -108,7 +108,7 @@ async fn a_copy_of_a_live_data_directory_ends_nothing_and_starts_once_the_origin
     assert_eq!((&task["state"], &task["attempt_count"]), (&"running".into(), &1.into()), "{task:#}");
     assert_eq!(cluster.leader(&cluster.nodes[0]).await.1, epoch, "n1 leads on");
 
-    // A backup that takes the place of a node that is gone is welcome.
+    // A backup may replace a node that is gone.
     cluster.nodes[0].kill();
     cluster.nodes[1].spawn();
     until("the copy leads", SOON, async || {

@@ -1,4 +1,4 @@
-//! What a node tells the service manager that has started it.
+//! A node's notifications to the service manager that started it.
 
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
@@ -14,7 +14,7 @@ use crate::support::node::taskd;
 struct Manager(UnixDatagram);
 
 impl Manager {
-    /// Reads messages until one of them has `part`.
+    /// Reads messages until one of them contains `part`.
     fn hears(&self, part: &str) -> String {
         let (until, mut heard) = (Instant::now() + SOON, Vec::new());
         let mut bytes = [0; 8_192];
@@ -37,7 +37,7 @@ fn a_node_is_ready_when_it_listens_and_says_how_the_cluster_is() {
     let socket = dir.path().join("notify");
     let manager = Manager(UnixDatagram::bind(&socket).unwrap());
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    // Nobody runs that ZooKeeper: a manager that waited for it would end the node.
+    // This ZooKeeper is not running. If readiness depended on it, the service manager would kill the node.
     let mut command = taskd(&["serve", "--node-id", "n1", "--coordination", "127.0.0.1:1"]);
     command.args(["--listen", &address, "--data-dir"]).arg(dir.path().join("data"));
     command

@@ -1,4 +1,4 @@
-//! What operators do to a cluster that works: take a node out, hold everything, limit a kind, place; and a log that is full.
+//! Operations on a healthy cluster: drains, pauses, quotas and placement, and the behavior of a full log.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ async fn done(cluster: &Cluster, args: &[&str]) -> Value {
     ran.json()
 }
 
-/// What the cluster says of a node.
+/// Returns the output of `node show`.
 async fn shown(cluster: &Cluster, node: &str) -> Value {
     done(cluster, &["node", "show", node]).await
 }
@@ -26,8 +26,8 @@ fn node_of(task: &Value) -> String {
     task["attempts"].as_array().unwrap().last().unwrap()["node"].as_str().unwrap().to_owned()
 }
 
-/// A node is drained with a deadline: what runs there goes on until then, runs elsewhere after it, and nothing new comes.
-/// The order outlives the leader that took it.
+/// A node is drained with a deadline: its tasks run until then and restart elsewhere afterwards, and it gets no new ones. The
+/// drain survives a leader change.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
@@ -54,10 +54,10 @@ async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
             && why.stdout.contains("taskd node undrain n2"),
         "{why:?}"
     );
-    // What may end by itself before the deadline does.
+    // A task that finishes before the deadline is not affected.
     assert_eq!(cluster.reaches(&short, &["failed"]).await["attempts"][0]["end"]["exited"]["code"], 3);
 
-    // Another leader, and the order holds.
+    // The drain survives a leader change.
     assert_eq!(cluster.cli(&["cluster", "handover"]).await.code, 0);
     for id in &running {
         let task = until("it runs elsewhere", SOON, async || {
@@ -89,7 +89,7 @@ async fn a_drained_node_loses_its_work_at_the_deadline_and_gets_none() {
     }
 }
 
-/// Nothing new starts while the cluster is paused, under another leader too; what runs goes on, what is submitted is kept.
+/// No task starts while the cluster is paused, even under another leader. Running tasks continue, and submissions are queued.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_paused_cluster_keeps_what_it_is_given() {
@@ -114,7 +114,7 @@ async fn a_paused_cluster_keeps_what_it_is_given() {
     );
     let status = cluster.cli(&["cluster", "status"]).await;
     assert!(status.stdout.contains("paused"), "{status:?}");
-    // What runs goes on to its end, which is news of a time long after the pause began.
+    // The running task finishes. Its outcome shows that enough time has passed for the waiting task to have started.
     std::fs::write(&gate, "").unwrap();
     cluster.reaches(&before, &["succeeded"]).await;
     assert_eq!(cluster.task(&waiting).await["state"], "queued");
@@ -128,7 +128,7 @@ async fn a_paused_cluster_keeps_what_it_is_given() {
     .await;
 }
 
-/// Quotas hold back what may wait, and refuse what may not, by name.
+/// Quotas delay the tasks that may wait, and reject the others with an error that names the quota.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn quotas_limit_a_kind_by_number_and_by_bytes() {
@@ -156,7 +156,7 @@ async fn quotas_limit_a_kind_by_number_and_by_bytes() {
     let refused = cluster.cli(&["task", "submit", "--", "true"]).await;
     assert!(refused.code != 0 && refused.stderr.contains("quota"), "one more than may wait: {refused:?}");
     assert!(refused.stderr.contains("nothing was queued"), "{refused:?}");
-    // Another kind is not concerned.
+    // Another kind is not affected.
     let other = cluster.submit(&["--kind", "noop"]).await;
     cluster.reaches(&other, &["succeeded"]).await;
     let list = done(&cluster, &["quota", "list"]).await;
@@ -179,7 +179,7 @@ async fn quotas_limit_a_kind_by_number_and_by_bytes() {
     cluster.cli(&["quota", "set", "exec", "--per-node", "0"]).await.refused(2, &["--per-node"]);
 }
 
-/// However many slots a node has, and whoever leads.
+/// The quota applies regardless of a node's slots and of the leader.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_quota_per_node_spreads_a_kind() {
@@ -226,13 +226,13 @@ async fn a_quota_per_node_spreads_a_kind() {
     }
 }
 
-/// Where a task runs is where it was asked to, or it says what is missing.
+/// A task runs on a node that meets its requirements, or its explanation names the unmet one.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn tasks_are_placed_by_labels_spread_and_slots() {
     let cluster = Cluster::start_with(3, |config| {
         let disk = if config.id == "n3" { "ssd" } else { "hdd" };
-        // The file cannot take the label away that every node carries.
+        // The file cannot override the `node` label that every node has.
         config.set("node.labels", &format!("{{ disk = \"{disk}\", node = \"n9\" }}"));
         config.set("node.slots", "2");
     })
@@ -254,7 +254,7 @@ async fn tasks_are_placed_by_labels_spread_and_slots() {
     let why = cluster.cli(&["task", "why", &huge]).await;
     assert!(why.stdout.contains("3 slots on one node") && why.stdout.contains("more than 2"), "{why:?}");
 
-    // Three of a group on three nodes; each takes a node's both slots, and a fourth waits for one.
+    // Three tasks of a spread group run on three nodes. Each takes both slots of its node, so a fourth task waits.
     let mut copies = Vec::new();
     let mut nodes = BTreeSet::new();
     for _ in 0..3 {
@@ -276,7 +276,7 @@ async fn tasks_are_placed_by_labels_spread_and_slots() {
     }
 }
 
-/// A log whose budget is used up refuses new tasks, says so, and lets those that it has come to their end.
+/// A log whose budget is exhausted rejects new tasks with an explanation, and lets the accepted ones finish.
 #[tokio::test]
 #[ignore = "long: CPU-intensive"]
 async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
@@ -287,7 +287,7 @@ async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
     cluster.nodes[0].spawn();
     cluster.healthy(1).await;
     assert_eq!(cluster.cli(&["cluster", "pause"]).await.code, 0);
-    // As large as a payload inside of the log may be, so that a few of them fill it.
+    // The payload is near the inline maximum, so that few tasks fill the log.
     let script = format!("true {}", "x".repeat(3_000));
     let line = serde_json::json!({ "command": ["sh", "-c", script] }).to_string();
     let file = cluster.dir.path().join("many.jsonl");
@@ -310,7 +310,7 @@ async fn a_full_log_refuses_new_tasks_and_ends_those_that_it_has() {
     );
     assert!(accepted.len() > 100, "{} were accepted", accepted.len());
 
-    // Out of the reserve: a cancel and the ends of all others are written.
+    // The cancellation and the outcomes of all other tasks are written from the reserve.
     let id = accepted[0]["id"].as_str().unwrap();
     assert_eq!(cluster.cli(&["task", "cancel", id]).await.code, 0);
     cluster.reaches(id, &["cancelled"]).await;

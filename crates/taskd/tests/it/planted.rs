@@ -1,6 +1,6 @@
-//! Real processes with a protection taken out: what they write down shows it, and without the bug it shows nothing.
+//! Real processes with one protection disabled: their recorded history shows a violation, and shows none without the bug.
 //!
-//! Everything here is judged by the checker of `tests/chaos`, the one that judges the long runs.
+//! The histories are checked by the checker of `tests/chaos`, which also checks the long runs.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use proto::runner::Refusal;
 use taskd::net::{Identity, Tcp, connect_runner};
 use tokio::task::JoinSet;
 
-/// What the configuration of the tests' nodes makes of a lease.
+/// The lease timing that results from the configuration of the tests' nodes.
 const TIMING: Timing =
     Timing { timeout: SESSION_TIMEOUT, margin: Duration::from_millis(600), tick: Duration::from_millis(500) };
 
-/// Within what another node leads, on a machine that is busy with other tests. On a quiet one it is 3 s; whoever is not
-/// told finds out by a look of its own after 7.5 s at the earliest.
+/// The time within which another node leads, on a machine that is busy with other tests. On an idle one it is 3 s; a node that
+/// misses the watch event detects the change by polling after 7.5 s at the earliest.
 const TAKEOVER: Duration = Duration::from_secs(6);
 
-/// Nodes that write down what they do.
+/// Nodes that record their history.
 struct BuggyCluster {
     cluster: Cluster,
     lives: Vec<(String, PathBuf, End)>,
@@ -72,8 +72,8 @@ impl BuggyCluster {
         .await;
     }
 
-    /// Who leads with an epoch above `epoch`, once every running node but `except` knows it; none if they do not within
-    /// `within`.
+    /// Returns the leader with an epoch above `epoch`, once every running node but `except` reports it; `None` if that takes
+    /// longer than `within`.
     async fn led_above(&self, epoch: u64, except: &str, within: Duration) -> Option<(String, u64)> {
         let mut known = None;
         let look = async {
@@ -96,7 +96,7 @@ impl BuggyCluster {
         known.filter(|_| all)
     }
 
-    /// Ends every process, in an orderly way or not, and judges.
+    /// Terminates every process, gracefully if `orderly`, and checks the history.
     async fn judged(mut self, orderly: bool) -> Report {
         let running: Vec<_> =
             self.cluster.nodes.iter().filter(|node| node.runs()).map(|node| node.id.clone()).collect();
@@ -125,7 +125,7 @@ impl BuggyCluster {
     }
 }
 
-/// That nothing is wrong, and that there was something to judge.
+/// Asserts that the history has no violations and is not empty.
 fn clean(report: &Report) {
     assert!(report.violations.is_empty(), "without the bug: {report}");
     assert!(report.effects > 0 && report.epochs > 0, "{report}");
@@ -137,7 +137,7 @@ fn broken(report: &Report, rule: Rule) {
     eprintln!("with the bug: {report}");
 }
 
-/// A leader that hears nothing of ZooKeeper any more, while everybody hears it.
+/// Cuts the leader off from ZooKeeper, while all other nodes can still reach it.
 async fn leader_cut_off(bug: &str) -> Report {
     let often = |config: &mut NodeConfig| config.set("tasks.heartbeat", "\"200ms\"");
     let (cluster, proxies) = Cluster::behind_proxies(3, often).await;
@@ -151,7 +151,7 @@ async fn leader_cut_off(bug: &str) -> Report {
     buggy.judged(bug.is_empty()).await
 }
 
-/// The same, but it stands still, for longer than its session lasts, and wakes up among what was sent to it meanwhile.
+/// Pauses the leader for longer than its session timeout. It resumes with requests waiting.
 async fn leader_paused() -> Report {
     let buggy = BuggyCluster::start(3, "hold:dispatcher.stop=1s").await.healthy().await;
     let (old, epoch) = buggy.cluster.leader(&buggy.cluster.nodes[0]).await;
@@ -163,7 +163,7 @@ async fn leader_paused() -> Report {
         buggy.cluster.node(&old).signal(Signal::SIGCONT);
         assert!(next.is_some(), "nobody led while {old} stood still");
     };
-    // It has to be there when the leader wakes up; what becomes of it is not the point.
+    // The request only has to be pending when the leader resumes; its result is irrelevant.
     let _ = tokio::join!(run_at(&address, &submit), woken);
     buggy.recorded(&old, &format!("lease-dropped epoch={epoch}")).await;
     buggy.cluster.healthy(3).await;
@@ -178,10 +178,9 @@ async fn finds_planted_no_lease() {
     broken(&leader_cut_off("plant:no-lease").await, Rule::OutsideLease);
 }
 
-/// How long it took until there was another leader, for each of two that die, one after the other; and whether that
-/// took longer than it may, even on a busy machine.
+/// Kills two leaders in succession, and returns the duration of each takeover with the checker's report.
 ///
-/// Nobody asks for the status meanwhile: whoever is asked looks anew, and would not depend on having been told.
+/// The status is not queried meanwhile, because a query makes a node read the state again, which would hide a missed watch.
 async fn takeovers(bug: &str) -> (Vec<Duration>, Report) {
     // With the bug, the leader may miss a join, so this waits only until every node knows the leader.
     let mut buggy = BuggyCluster::start(3, bug).await;
@@ -207,7 +206,7 @@ async fn finds_planted_watch_not_rearmed() {
     let (took, report) = takeovers("").await;
     clean(&report);
     assert!(took.iter().all(|took| *took < TAKEOVER), "{took:?}");
-    // The next look that everybody takes now and then would find it; that is too late.
+    // The periodic poll of each node would detect the change, but too late.
     let (took, _) = takeovers("plant:watch-not-rearmed").await;
     assert!(took.iter().any(|took| *took > TAKEOVER), "with the bug it took {took:?} only");
 }
@@ -226,7 +225,7 @@ async fn finds_planted_implied_leadership() {
     broken(&report, Rule::OneOwner);
 }
 
-/// A leader that was replaced gives orders to a runner that has heard its successor: what it is told.
+/// Sends a request of a replaced leader to a runner that has accepted its successor, and returns the rejection, if any.
 async fn order_of_a_replaced_leader(bug: &str) -> (Option<Refusal>, Report) {
     let buggy = BuggyCluster::start(2, bug).await.healthy().await;
     let (_, epoch) = buggy.cluster.leader(&buggy.cluster.nodes[0]).await;
@@ -262,7 +261,7 @@ async fn finds_planted_no_token_check() {
     broken(&report, Rule::StaleAccepted);
 }
 
-/// A leader hands over while its dispatcher takes its time to end: what became of its term.
+/// Hands over the leadership while the dispatcher stops slowly, and returns the record of the old term.
 async fn slow_handover(bug: &str) -> (Term, Report) {
     let buggy = BuggyCluster::start(2, &format!("{bug};hold:dispatcher.stop=1s")).await.healthy().await;
     let (_, epoch) = buggy.cluster.leader(&buggy.cluster.nodes[0]).await;
@@ -287,7 +286,7 @@ async fn finds_planted_early_delete() {
     assert!(term.released < term.ended, "`leader` was deleted when its effects had ended: {term:?}");
 }
 
-/// A leader whose dispatcher never ends is told to stop: how its process ended, and what it wrote down until then.
+/// Stops a leader whose dispatcher never exits. Returns the exit code of its process and its history.
 async fn stuck_stop(bug: &str) -> (Option<i32>, String, Report) {
     let mut buggy = BuggyCluster::start(2, &format!("{bug};hold:dispatcher.stop")).await.healthy().await;
     let (leader, _) = buggy.cluster.leader(&buggy.cluster.nodes[0]).await;

@@ -1,5 +1,5 @@
-//! Protections of tasks taken out: the checker of `tests/chaos` finds it in what the tasks' own processes wrote down,
-//! and without the bug it finds nothing.
+//! Task protections disabled: the checker of `tests/chaos` finds a violation in the history that the tasks' own processes record,
+//! and finds none without the bug.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,10 @@ use chaos::tasks::{Evidence, Job, Lost, Report, Rule, SCRIPT, ScheduleView, View
 use harness::{Disk, until};
 use serde_json::Value;
 
-/// How often tasks are sent to a node whose disk has just become full, at the most.
+/// Maximum number of rounds in which tasks are sent to a node whose disk has just become full.
 const ROUNDS: usize = 5;
 const TASKS_PER_ROUND: usize = 6;
-/// What an attempt ends with that met it.
+/// The error of an attempt that has hit the full disk.
 const FULL: &str = "No space left on device";
 
 /// A cluster whose tasks write a history.
@@ -34,7 +34,7 @@ impl Watched {
         Self { cluster, script, history }
     }
 
-    /// The command of a job, as the script wants it.
+    /// Returns the command of a job, with the arguments that the script expects.
     fn command(&self, job: &Job) -> Vec<String> {
         let ours = [&self.script, &self.history].map(|path| path.to_str().unwrap().to_owned());
         let more = [job.name.clone(), job.stalls.to_string(), job.fails.to_string()];
@@ -51,7 +51,7 @@ impl Watched {
             .await;
     }
 
-    /// The newest tasks that the cluster knows.
+    /// Returns the newest tasks of the cluster.
     async fn views(&self) -> Vec<View> {
         let page = self.cluster.cli(&["task", "list", "--limit", "1000", "-o", "json"]).await;
         serde_json::from_value(page.json()["tasks"].clone()).unwrap()
@@ -69,7 +69,7 @@ fn clean(report: &Report) {
     assert!(report.violations.is_empty() && report.runs > 0, "without the bug: {report}");
 }
 
-/// A task that does not heed SIGTERM is cancelled, while another waits for its lock.
+/// Cancels a task that ignores SIGTERM, while another waits for its lock.
 async fn cancelled_with_a_lock(bug: &str) -> Report {
     let cluster = Cluster::embedded(|config| {
         config.set("tasks.kill_grace", "\"2s\"");
@@ -105,7 +105,7 @@ async fn finds_planted_early_unlock() {
     assert!(report.breaks(Rule::KeyOverfull), "{report}");
 }
 
-/// A leader that hears nothing of the coordination service any more is given tasks while its lease lasts.
+/// Submits tasks to a leader that is cut off from the coordination service, while its lease is still valid.
 async fn submitted_to_the_cut_off(bug: &str) -> Report {
     let longer = |config: &mut NodeConfig| {
         config.set("coordination.session_timeout", "\"6s\"");
@@ -138,7 +138,7 @@ async fn submitted_to_the_cut_off(bug: &str) -> Report {
     .await;
     proxies[place].heal();
     watched.cluster.healthy(3).await;
-    // What was acknowledged and is there becomes final; what is not is looked for in vain.
+    // Acknowledged tasks that exist reach a final state; the checker reports those that do not exist.
     until("everything is final", SOON, async || {
         watched.views().await.iter().all(View::is_final).then_some(())
     })
@@ -154,7 +154,7 @@ async fn finds_planted_ack_uncommitted() {
     assert!(report.breaks(Rule::Lost), "{report}");
 }
 
-/// A schedule of every second goes through a handover.
+/// Runs a schedule that ticks every second across a handover.
 async fn ticks_through_a_handover(bug: &str) -> Report {
     let watched = Watched::start(Cluster::prepare(2, |_| ()).await, bug).await;
     let beat = Job { name: "beat".to_owned(), ..Job::default() };
@@ -195,15 +195,15 @@ async fn finds_planted_tick_twice() {
     assert!(report.breaks(Rule::TickTwice), "{report}");
 }
 
-/// Tasks that are not to be run again when they are lost meet a node whose disk is full. None where that cannot be made.
+/// Sends tasks that fail if lost to a node whose disk is full. Returns `None` if such a disk cannot be mounted.
 async fn on_a_full_disk(bug: &str) -> Option<Report> {
     let cluster = Cluster::prepare(2, |_| ()).await;
     let disk = Disk::mount_or_skip(&cluster.node("n2").data_dir, 2048)?;
     let watched = Watched::start(cluster, bug).await;
     let (mut jobs, mut acknowledged) = (Vec::new(), String::new());
-    // An idle node may have found out by itself before a task did: once more then.
+    // An idle node may detect the full disk before a task does, in which case the round is repeated.
     for round in 0..ROUNDS {
-        // They start together, right after the disk is full.
+        // The pause makes the tasks start together, right after the disk is full.
         let ran = watched.cluster.cli(&["cluster", "pause"]).await;
         assert_eq!(ran.code, 0, "{ran:?}");
         for place in 0..TASKS_PER_ROUND {

@@ -1,4 +1,4 @@
-//! `taskd keeper --private`: whom it serves.
+//! The clients that `taskd keeper --private` serves and rejects.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
@@ -10,17 +10,17 @@ use crate::support::{Node, NodeConfig, SOON, free_addresses, run, run_at};
 use harness::namespace::Space;
 use harness::{process, until};
 
-/// Address of the keeper's machine beside its loopback addresses, and of the machine that is connected to it.
+/// The non-loopback address of the keeper's machine, and the address of the machine that is connected to it.
 const HERE: &str = "10.88.0.1";
 const THERE: &str = "10.88.0.2";
 const PORT: &str = "2181";
 const NOBODY: u32 = 65_534;
 
-/// Sends `$3` to port `$2` of `$1`, and prints the first `$4` bytes of the answer.
+/// Sends `$3` to port `$2` of `$1`, and prints the first `$4` bytes of the response.
 const CLIENT: &str = r#"trap "" PIPE
 exec 3<>"/dev/tcp/$1/$2" && echo connected && printf "$3" >&3; head -c "$4" <&3"#;
 
-/// A command on a machine, as a user.
+/// Returns a command prefix that runs in the network namespace `space` as `user`.
 fn command(space: &Space, user: u32) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &space.name, "setpriv", "--clear-groups", "--pdeathsig", "KILL"]);
@@ -28,7 +28,7 @@ fn command(space: &Space, user: u32) -> Command {
     command
 }
 
-/// Answer to `request`, at most `bytes` of it, for a client that `by` starts.
+/// Returns at most `bytes` of the response to `request`, for a client that `by` starts.
 fn answer(mut by: Command, address: &str, request: &str, bytes: usize) -> String {
     by.args(["bash", "-c", CLIENT, "client", address, PORT, request, &bytes.to_string()]);
     let client = process::output(&mut by, SOON).unwrap();
@@ -60,7 +60,7 @@ async fn only_root_and_its_own_user_get_a_byte() {
     let Some(here) = Space::create(&format!("link set lo up\n{cable}{}", address(HERE))) else { return };
     there.ip(&address(THERE));
 
-    // Where an ordinary user may run it.
+    // Copy the binary to a directory in which an unprivileged user can run it.
     let dir = tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o755)).tempdir().unwrap();
     let program = dir.path().join("taskd");
     std::fs::copy(taskd(&[]).get_program(), &program).unwrap();
@@ -87,7 +87,7 @@ async fn only_root_and_its_own_user_get_a_byte() {
             check(|| command(&here, 0), address, true);
             check(|| command(&here, NOBODY), address, false);
             check(|| command(&here, 4_242), address, own_user == 4_242);
-            // Who is root in a user namespace of its own is still the same user.
+            // Root in a user namespace still counts as the user outside of it.
             for namespace in [&["unshare", "--user"][..], &["unshare", "--user", "--map-root-user"]] {
                 let inside = || {
                     let mut client = command(&here, NOBODY);
@@ -97,7 +97,7 @@ async fn only_root_and_its_own_user_get_a_byte() {
                 check(inside, address, false);
             }
         }
-        // The operator has said that the network is trusted.
+        // The operator has declared the network trusted.
         check(|| command(&there, NOBODY), HERE, true);
 
         let mntr = answer(command(&here, 0), "127.0.0.1", "mntr", 1 << 16);
@@ -108,7 +108,7 @@ async fn only_root_and_its_own_user_get_a_byte() {
     }
 }
 
-/// `taskd db` and `taskd snapshot` are ordinary clients, with a node and without.
+/// `taskd db` and `taskd snapshot` are ordinary clients, with or without a node.
 #[tokio::test]
 async fn root_reads_and_saves_the_store_of_a_private_keeper() {
     let dir = tempfile::tempdir().unwrap();

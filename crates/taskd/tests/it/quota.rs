@@ -1,4 +1,4 @@
-//! A cluster on Debian's ZooKeeper whose quota is used up.
+//! A cluster on Debian's ZooKeeper whose quota is exhausted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 const ROOT: &str = "/apps/taskd";
 
-/// What zkCli's `setquota -B` writes.
+/// Writes the same znodes as zkCli's `setquota -B`.
 async fn set_quota(session: &Session, bytes: i64) {
     let link = session.link();
     let limits = format!("/zookeeper/quota{ROOT}/zookeeper_limits");
@@ -28,7 +28,7 @@ async fn set_quota(session: &Session, bytes: i64) {
     link.write(write, SOON).await.unwrap();
 }
 
-/// The leader says what refuses its writes, answers what it can, and goes on in its term once they are taken again.
+/// The leader reports why its writes are rejected, serves the requests that it can, and continues its term once writes succeed.
 #[tokio::test]
 #[ignore = "long: starts ZooKeeper"]
 async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
@@ -75,7 +75,7 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     let listed = cluster.cli(&["task", "list"]).await;
     assert!(listed.code == 0 && listed.took < Duration::from_secs(10), "{listed:?}");
 
-    // Longer than any node's right to run tasks of which it hears nothing.
+    // Wait past the fence of every node.
     tokio::time::sleep_until(fenced).await;
     set_quota(&operator, 100 << 20).await;
     assert_eq!(cluster.reaches(&running, &["succeeded"]).await["attempts"].as_array().unwrap().len(), 1);
@@ -90,7 +90,7 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     let after = cluster.cli(&["task", "submit", "--wait", "--", "echo", "after"]).await;
     assert_eq!((after.code, after.stdout.as_str()), (0, "after\n"), "{after:?}");
 
-    // Whoever is to lead next needs room, too, and says so.
+    // The next leader also needs room, and reports that.
     assert_eq!(cluster.cli(&["task", "cancel", &beside]).await.code, 0);
     cluster.reaches(&beside, &["cancelled"]).await;
     set_quota(&operator, 1_000).await;

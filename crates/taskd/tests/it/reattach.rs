@@ -1,5 +1,5 @@
-//! What runs survives its daemon: killed and restarted, restarted as planned, away while the leader changes, away for too
-//! long. Real nodes, real processes.
+//! Running tasks survive their daemon, with real nodes and processes. The daemon is killed and restarted, restarted gracefully,
+//! absent during a leader change, and absent for too long.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use crate::support::{Cluster, SOON, lines};
 use harness::until;
 use nix::sys::signal::Signal;
 
-/// The shortest that goes with a grace of 2 s.
+/// The shortest fence that a kill grace of 2 s permits.
 const FENCE_AFTER: Duration = Duration::from_secs(5);
 
-/// A task on `node` that says when it begins and ends, in its output and in a record, and ends when `gate` is there.
+/// Submits a task on `node` that logs its start and exit, to its output and to a record file, and exits once `gate` exists.
 async fn gated(cluster: &Cluster, node: &str, gate: &str) -> String {
     let dir = cluster.dir.path().display();
     let script = format!(
@@ -25,7 +25,7 @@ async fn gated(cluster: &Cluster, node: &str, gate: &str) -> String {
     id
 }
 
-/// What a task has written down of itself, without its id.
+/// Returns the lines that a task has recorded, without its ID.
 fn record(cluster: &Cluster, id: &str) -> Vec<String> {
     let lines = lines(&cluster.dir.path().join("record"));
     lines.iter().filter(|line| line.contains(id)).map(|line| line.replace(&format!("{id} "), "")).collect()
@@ -35,7 +35,7 @@ fn open_gate(cluster: &Cluster, gate: &str) {
     std::fs::write(cluster.dir.path().join(gate), "").unwrap();
 }
 
-/// One attempt, from its beginning to its end, with all of its output.
+/// Checks that a task ran to completion in one attempt, with all of its output.
 async fn ran_once(cluster: &Cluster, id: &str, node: &str) {
     let task = cluster.reaches(id, &["succeeded"]).await;
     assert_eq!(task["attempt_count"], 1, "{task:#}");
@@ -44,7 +44,7 @@ async fn ran_once(cluster: &Cluster, id: &str, node: &str) {
     assert_eq!(output.stdout, "begun\nended\n", "{output:?}");
 }
 
-/// Neither the follower's task nor the leader's notices that its daemon was killed: not even while another leads.
+/// The tasks of both a follower and the leader are unaffected when their daemons are killed, even across a leader change.
 #[tokio::test]
 async fn a_killed_daemon_is_restarted_and_its_tasks_go_on() {
     let mut cluster = Cluster::start(3).await;
@@ -56,7 +56,7 @@ async fn a_killed_daemon_is_restarted_and_its_tasks_go_on() {
     let others = cluster.node(&follower).shims();
 
     cluster.node_mut(&follower).kill();
-    // One ends while nobody looks.
+    // One task exits while its daemon is down.
     open_gate(&cluster, "alone");
     until("the end of the one", SOON, async || (record(&cluster, &alone).len() == 2).then_some(())).await;
     cluster.node_mut(&leader).kill();
@@ -71,7 +71,7 @@ async fn a_killed_daemon_is_restarted_and_its_tasks_go_on() {
         let task = cluster.task(id).await;
         assert_eq!((&task["state"], &task["attempt_count"]), (&"running".into(), &1.into()), "{task:#}");
     }
-    // The very same processes, and a cancel reaches them.
+    // The same processes are still running, and a cancellation reaches them.
     let doomed = gated(&cluster, &follower, "never").await;
     cluster.node_mut(&follower).kill();
     cluster.node_mut(&follower).spawn();
@@ -87,7 +87,7 @@ async fn a_killed_daemon_is_restarted_and_its_tasks_go_on() {
     }
 }
 
-/// An upgrade: the stop is quick, what runs goes on for longer than the fence would have it, and the new daemon takes over.
+/// An upgrade: the stop is quick, tasks run beyond the normal fence, and the new daemon reattaches to them.
 #[tokio::test]
 async fn a_planned_restart_leaves_tasks_running() {
     let change = |config: &mut crate::support::NodeConfig| {
@@ -98,7 +98,7 @@ async fn a_planned_restart_leaves_tasks_running() {
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
     let follower = cluster.nodes.iter().map(|n| n.id.clone()).find(|id| *id != leader).unwrap();
     let ids = [gated(&cluster, &follower, "gate").await, gated(&cluster, &leader, "gate").await];
-    // The leader too: it is its own dispatcher that has to grant the time, before it ends.
+    // This includes the leader, whose own dispatcher must grant the extension before it stops.
     for id in [&follower, &leader] {
         let (status, took) = cluster.node_mut(id).stop().await;
         assert!(status.success() && took < Duration::from_secs(5), "{id}: {status} after {took:?}");
@@ -106,7 +106,7 @@ async fn a_planned_restart_leaves_tasks_running() {
         let log = cluster.node(id).log();
         assert!(log.contains("leaving tasks running") && log.contains("extended=true"), "{log}");
     }
-    // Longer than the right to run without an extension, drift included.
+    // Stay down for longer than the fence without an extension, including drift.
     let away = Instant::now();
     let witness = cluster.nodes.iter().find(|node| node.runs()).unwrap().address.clone();
     until("the fence would have been over", SOON, async || {
@@ -137,8 +137,8 @@ async fn a_planned_restart_leaves_tasks_running() {
     assert_eq!(cluster.cli(&["task", "cancel", &last]).await.code, 0);
 }
 
-/// A daemon that stays away: its shim ends the task, another node runs it again, once, and not before that. The daemon
-/// that comes back late changes nothing.
+/// If a daemon stays down, its shim terminates the task, and only then does another node run it again, once. The daemon's late
+/// return changes nothing.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn who_comes_back_after_the_fence_finds_nothing_left() {
@@ -152,7 +152,7 @@ async fn who_comes_back_after_the_fence_finds_nothing_left() {
          until [ -e {dir}/gate ]; do sleep 0.05; done; echo \"end $TASKD_ATTEMPT\" >> {dir}/again"
     );
     let path = cluster.dir.path().join("again");
-    // On the follower first, because the others have no room.
+    // The task starts on the follower, because the other nodes are full.
     let mut fillers = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.id != follower) {
         for _ in 0..8 {
@@ -187,7 +187,7 @@ async fn who_comes_back_after_the_fence_finds_nothing_left() {
     assert!(record.len() == 3 && record[1].starts_with("begin 2") && record[2] == "end 2", "{record:?}");
 }
 
-/// When the machine goes down, `ExecStop=` of the unit sends SIGINT and systemd SIGTERM, which may overtake it.
+/// At machine shutdown, the unit's `ExecStop=` sends SIGINT and systemd sends SIGTERM, which may arrive first.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn nothing_is_left_when_the_end_of_all_of_it_is_asked_for_a_moment_later() {
@@ -204,7 +204,7 @@ async fn nothing_is_left_when_the_end_of_all_of_it_is_asked_for_a_moment_later()
     assert!(!cluster.nodes[0].log().contains("leaving tasks running"), "{}", cluster.nodes[0].log());
 }
 
-/// A drain waits for what runs and takes nothing new; a second signal ends the waiting.
+/// A drain waits for running tasks and accepts no new ones; a second signal aborts the wait.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_drain_waits_until_it_is_told_not_to() {
@@ -221,7 +221,7 @@ async fn a_drain_waits_until_it_is_told_not_to() {
     open_gate(&cluster, "gate");
     let (status, _) = cluster.node_mut(&follower).ended(SOON).await;
     assert!(status.success(), "{status}");
-    // Its output is where it ran, and that node is gone.
+    // The output is not checked, because it is on the stopped node.
     assert_eq!(cluster.reaches(&id, &["succeeded"]).await["attempt_count"], 1);
     assert_eq!(record(&cluster, &id), [format!("begin 1 {follower}"), format!("end 1 {follower}")]);
 
@@ -234,27 +234,27 @@ async fn a_drain_waits_until_it_is_told_not_to() {
     let (status, took) = cluster.node_mut(&follower).ended(SOON).await;
     assert!(status.success() && took < Duration::from_secs(6), "{status} after {took:?}");
     assert!(cluster.node(&follower).shims().is_empty(), "{:?}", cluster.node(&follower).shims());
-    // It asks for that node, which is gone: it waits, and its first attempt is over.
+    // The task requires the stopped node, so it waits after losing its first attempt.
     let task = cluster.reaches(&id, &["queued", "retrying"]).await;
     assert!(task["attempts"][0]["end"]["lost"].is_object(), "{task:#}");
 }
 
-/// What systemd is told. What it makes of that is seen by `cargo xtask check --all`.
+/// Checks the settings of the systemd unit. `cargo xtask check --all` tests their effect.
 #[test]
 fn the_unit_lets_what_runs_survive_its_restart() {
     let unit =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../etc/taskd.service")).unwrap();
     let lines: Vec<_> = unit.lines().map(str::trim).collect();
     for line in [
-        // The default would kill the control group, shims and all.
+        // The default would kill the whole control group, including the shims.
         "KillMode=process",
         "Delegate=yes",
         "DelegateSubgroup=supervisor",
-        // A disk that is away for longer than five tries ends no node.
+        // systemd must keep restarting the node, even if its disk is missing for more than five tries.
         "StartLimitIntervalSec=0",
-        // Whom ExecStop asks must go down later, and ZooKeeper, through which the node says that it leaves.
+        // D-Bus, which `ExecStop=` queries, and ZooKeeper, which the node needs in order to leave, must stop after the node.
         "After=network-online.target time-sync.target dbus.service zookeeper.service",
-        // One task that runs out of memory must not end the others.
+        // One task that runs out of memory must not terminate the others.
         "OOMPolicy=continue",
         "Restart=on-failure",
         "RestartPreventExitStatus=78",
@@ -266,7 +266,7 @@ fn the_unit_lets_what_runs_survive_its_restart() {
     assert!(seconds.parse::<u64>().unwrap() > 5, "the daemon takes up to 5 s by itself");
 }
 
-/// The package's unit is the one for an installation by hand, but for these lines.
+/// The package's unit equals the unit for a manual installation, except for these lines.
 #[test]
 fn both_units_have_the_same_settings() {
     let settings = |name: &str| {

@@ -1,4 +1,4 @@
-//! Retention changes no outcome, as a user of the command line sees it.
+//! Retention changes no outcome that is visible on the command line.
 
 use std::process::Stdio;
 

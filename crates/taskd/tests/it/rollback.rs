@@ -1,4 +1,4 @@
-//! A coordination service that has gone back to an older state: detection, and `taskd cluster accept-rollback`.
+//! A coordination service that has reverted to an older state: detection, and `taskd cluster accept-rollback`.
 
 use std::fs;
 use std::io::Write as _;
@@ -16,7 +16,7 @@ fn short_fences(config: &mut NodeConfig) {
     config.set("tasks.restart_extension", "\"0s\"");
 }
 
-/// Waits until `node` reports the rollback with its remedy.
+/// Waits until `node` reports the rollback with its hint.
 async fn reports_rollback(node: &Node) {
     let status = until("the node reports the rollback", SOON, async || {
         node.status().await.filter(|status| status["summary"].as_str().unwrap().contains("was rolled back"))
@@ -83,7 +83,7 @@ async fn after_a_restore_work_resumes_with_higher_tokens_and_without_overlap() {
         (has_seen && !lines(&journal).is_empty()).then_some(())
     })
     .await;
-    // The holder survives its daemon, so only its fence ends it, and only the follower has evidence.
+    // The holder survives its daemon, so only its fence terminates it, and only the follower has evidence.
     cluster.node_mut(&leader).kill();
     keeper.restore(backup.path()).await;
     reports_rollback(cluster.node(follower)).await;

@@ -72,7 +72,7 @@ async fn the_replacement_of_the_last_node_waits_for_its_release_even_under_the_s
     rename(&mut cluster.nodes[1], "n1");
     cluster.nodes[1].spawn();
     reports(&cluster, json!({ "pending": ["n1"], "awaited": ["n1"] })).await;
-    // Longer than any wait after which a node replaces its namesake.
+    // Wait longer than any delay after which a node replaces another with the same name.
     tokio::time::sleep(Duration::from_secs(6)).await;
     follow_status(&cluster.nodes[1], "taskd node release n1").await;
     ready(&cluster, &["n1"]).await;

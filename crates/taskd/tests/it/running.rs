@@ -1,5 +1,4 @@
-//! How commands run: what they are given, what they say of themselves, what they may use, and that they are gone when it
-//! is said so.
+//! Command execution: inputs, progress reports, resource limits, and the termination of all processes.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +17,7 @@ async fn alone(change: impl Fn(&mut crate::support::NodeConfig)) -> Cluster {
     cluster
 }
 
-/// Runs a shell script as a task; what it put out.
+/// Runs a shell script as a task, and returns its output.
 async fn output(cluster: &Cluster, options: &[&str], script: &str) -> String {
     let ran =
         cluster.cli(&[&["task", "submit", "--wait"], options, &["--", "sh", "-c", script]].concat()).await;
@@ -26,7 +25,7 @@ async fn output(cluster: &Cluster, options: &[&str], script: &str) -> String {
     ran.stdout
 }
 
-/// A file of a test, with this in it.
+/// Writes a file in the test's directory, and returns its path.
 fn file(cluster: &Cluster, name: &str, text: &str) -> String {
     let path = cluster.dir.path().join(name);
     std::fs::write(&path, text).unwrap();
@@ -37,8 +36,8 @@ fn touch(path: &Path) {
     std::fs::write(path, "").unwrap();
 }
 
-/// One line of shell tells the cluster how far a task is; a new leader hears of it, and the next attempt finds what the one
-/// before has left, although the leader that was told of it first is dead.
+/// A shell script reports its progress. A new leader receives it, and the next attempt gets the previous one's checkpoint,
+/// although the leader that first received it is dead.
 #[tokio::test]
 async fn progress_is_seen_and_a_checkpoint_survives_the_leader() {
     let mut cluster = Cluster::start(2).await;
@@ -95,7 +94,7 @@ async fn who_says_nothing_for_too_long_is_ended_and_tried_again() {
     let silent = r#"echo '{"percent": 5, "checkpoint": "here"}' >&$TASKD_PROGRESS_FD; exec sleep 1000"#;
     let options = ["--progress-timeout", "1500ms", "--retries", "1", "--retry-backoff", "10ms"];
     let silent = cluster.submit(&[&options[..], &["--", "sh", "-c", silent]].concat()).await;
-    // Ten times as much as there is between two words, since this machine may be busy.
+    // The timeout is ten times the interval between reports, because this machine may be busy.
     let speaks = "for i in $(seq 30); do echo $i >&$TASKD_PROGRESS_FD; sleep 0.2; done";
     let speaks = cluster.submit(&["--progress-timeout", "2s", "--", "sh", "-c", speaks]).await;
     let ended = cluster.reaches(&silent, &["timed_out"]).await;
@@ -188,10 +187,10 @@ async fn a_command_gets_what_it_was_promised_and_no_more() {
     cluster.cli(&kind).await.refused(2, &["applies only to kind exec"]);
 }
 
-/// A tree that hides as well as it can: other sessions, no environment, deaf to SIGTERM, its parents gone.
+/// A process tree that evades cleanup: new sessions, no environment, SIGTERM ignored, and orphaned processes.
 #[tokio::test]
 async fn cancelled_means_gone_however_a_task_hides() {
-    // Without privileges the first is what the second is.
+    // Without privileges, `auto` behaves like `never`.
     for (n, mode) in ["auto", "never"].into_iter().enumerate() {
         let cluster = alone(|config| config.set("exec.pid_namespace", &format!("{mode:?}"))).await;
         let mark = format!("86400.{}{n}", std::process::id());
@@ -215,7 +214,7 @@ async fn cancelled_means_gone_however_a_task_hides() {
     }
 }
 
-/// A process of the machine that says so when it is told to open its log again.
+/// A process outside of any task that writes a file when it receives SIGHUP.
 struct Service(std::process::Child);
 
 impl Service {
@@ -231,7 +230,7 @@ impl Drop for Service {
     }
 }
 
-/// What logrotate does: `kill -HUP` for a process whose number is in a file.
+/// Like logrotate, a task sends `kill -HUP` to a process of the machine by its PID.
 #[tokio::test]
 async fn a_task_sees_its_own_processes_and_those_of_the_machine_where_that_is_allowed() {
     if !geteuid().is_root() {
@@ -261,7 +260,7 @@ async fn a_task_sees_its_own_processes_and_those_of_the_machine_where_that_is_al
     assert!(note.contains("--pid-namespace never (n1: exec.machine_processes is off)"), "{ended:#}");
 }
 
-/// As `sudo` starts them. An ordinary daemon may not kill them, and here it has no control group that would.
+/// `sudo` starts such processes. An unprivileged daemon cannot kill them, and here it has no control group that could.
 #[tokio::test]
 async fn processes_of_another_user_are_named_and_do_not_count_as_gone() {
     if !geteuid().is_root() {
@@ -307,7 +306,7 @@ async fn processes_of_another_user_are_named_and_do_not_count_as_gone() {
     cluster.reaches(&id, &["cancelled"]).await;
 }
 
-/// In a unit that delegates what it takes, `cargo xtask check --all` tries them.
+/// `cargo xtask check --all` tests these limits in a unit that delegates the required controllers.
 #[tokio::test]
 async fn limits_of_a_whole_task_are_refused_with_the_reason_where_they_cannot_be_kept() {
     let cluster = alone(|_| ()).await;

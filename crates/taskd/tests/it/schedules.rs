@@ -6,7 +6,7 @@ use crate::support::{Cluster, SOON, lines};
 use harness::until;
 use serde_json::Value;
 
-/// The tasks of a schedule's ticks, by when those were, in seconds.
+/// Returns the tasks of a schedule's ticks, by tick time in seconds.
 async fn ticks(cluster: &Cluster) -> BTreeMap<u64, Value> {
     let page = cluster.cli(&["task", "list", "--limit", "10000", "-o", "json"]).await;
     let page = page.json();
@@ -31,7 +31,7 @@ async fn schedule(cluster: &Cluster, args: &[&str]) -> Value {
 async fn every_second_is_one_task_although_the_leader_is_killed() {
     let mut cluster = Cluster::start(3).await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
-    // What runs on the leader would be lost with it, and wait for its fence.
+    // Tasks on the leader would be lost with it, and would wait for its fence.
     let elsewhere = cluster.nodes.iter().map(|node| node.id.clone()).find(|id| *id != leader).unwrap();
     let record = cluster.dir.path().join("record");
     let script = format!("echo tick >> {}", record.display());
@@ -82,7 +82,7 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     let with = |more: &[&'static str]| [&nightly[..], more].concat();
     let added = cluster.cli(&with(&["--", "echo", "done"])).await;
     assert!(added.code == 0 && added.stdout.contains("schedule nightly added; next run: "), "{added:?}");
-    // The same again is fine; another is not, unless that is meant.
+    // Adding the same definition again succeeds; a different one requires `--replace`.
     let same = cluster.cli(&with(&["--", "echo", "done"])).await;
     assert!(same.code == 0 && same.stdout.contains("already exists with the same settings"), "{same:?}");
     let other = cluster.cli(&with(&["--overlap", "forbid", "--", "echo", "done"])).await;
@@ -127,7 +127,7 @@ async fn a_schedule_from_its_beginning_to_its_end() {
     assert_eq!(schedule(&cluster, &["list"]).await["schedules"].as_array().map(Vec::len), Some(0));
 }
 
-/// Each on the last Sunday of a month, when Vilnius changes its clocks, or on days that two fields name.
+/// Each expression ticks on the last Sunday of a month, when Vilnius changes its clocks, or restricts both day fields.
 #[tokio::test]
 async fn a_crontab_means_what_it_means_to_cron() {
     const HOUR_MS: u64 = 3_600_000;
@@ -142,11 +142,11 @@ async fn a_crontab_means_what_it_means_to_cron() {
         assert!(shown["zone_data"].as_str().is_some_and(|version| version.starts_with("20")), "{shown:#}");
         shown["next_ms"].as_array().unwrap().iter().map(|tick| tick.as_u64().unwrap()).collect::<Vec<_>>()
     };
-    // The hour from three is skipped: both run at four, which is one by UTC.
+    // The hour from 03:00 is skipped, so both ticks run at 04:00, which is 01:00 UTC.
     let skipped = next("0,30 3 * 3 0L").await;
     assert_eq!((skipped[0] % DAY_MS, skipped[1] - skipped[0]), (HOUR_MS, 1), "{skipped:?}");
     assert!(skipped[2] > skipped[1] + 300 * DAY_MS, "{skipped:?}");
-    // It comes twice: they run in the first, which begins at midnight by UTC.
+    // The hour is repeated. Both ticks run in its first occurrence, which begins at midnight UTC.
     let mut repeated = next("15,45 3 * 10 0L").await;
     // The test may run between the two ticks.
     repeated.drain(..usize::from(repeated[0] % DAY_MS == 3 * HOUR_MS / 4));

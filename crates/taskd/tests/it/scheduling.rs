@@ -1,4 +1,4 @@
-//! When tasks start: at their time, after others, under locks and limits, by priority; also while leaders change.
+//! The conditions for starting a task: start times, dependencies, locks, limits and priorities, also across leader changes.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,7 @@ use crate::support::{Cluster, SOON, lines};
 use harness::until;
 use serde_json::{Value, json};
 
-/// Submits a file's tasks; their ids in its order.
+/// Submits a batch, and returns the IDs of its tasks in order.
 async fn batch(cluster: &Cluster, lines: &[Value]) -> Vec<String> {
     let file = cluster.dir.path().join("batch.jsonl");
     let text: Vec<_> = lines.iter().map(Value::to_string).collect();
@@ -22,18 +22,18 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
-/// A graph, locks and delays, and the leader is killed in the middle of them: everything runs in its order, and once.
+/// The leader is killed during a graph with locks and delays. Every task still runs once, and in the right order.
 #[tokio::test]
 async fn graphs_locks_and_delays_survive_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let (leader, _) = cluster.leader(&cluster.nodes[0]).await;
-    // What runs on the leader would be lost with it, and wait for its fence.
+    // Tasks on the leader would be lost with it, and would wait for its fence.
     let elsewhere = cluster.nodes.iter().map(|node| node.id.clone()).find(|id| *id != leader).unwrap();
     let dir = cluster.dir.path().to_owned();
     let (record, gate, lock) = (dir.join("record"), dir.join("gate"), dir.join("lock"));
     let say = |word: &str| format!("echo {word} >> {}", record.display());
     let wait = format!("{}; until [ -e {} ]; do sleep 0.05; done", say("copy"), gate.display());
-    // Whoever finds it there was let in although somebody else was.
+    // If the directory already exists, two tasks hold the lock at the same time.
     let alone = format!(
         "mkdir {0} || echo overlap >> {1}; sleep 0.1; rmdir {0}; {2}",
         lock.display(),
@@ -71,7 +71,7 @@ async fn graphs_locks_and_delays_survive_the_leader() {
     for (index, id) in ids.iter().enumerate() {
         let state = if index == 2 { "cancelled" } else { "succeeded" };
         let ended = cluster.reaches(id, &[state]).await;
-        // The leader may have died between an assignment and its start: that attempt never was, and another one is made.
+        // The leader may have died between an assignment and its start. That attempt never started, and is replaced.
         let began = |attempt: &&Value| {
             let lost = attempt["end"]["lost"]["reason"].as_str();
             !lost.is_some_and(|reason| reason.starts_with("never started"))
@@ -114,7 +114,7 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
         (&0.into(), &"queue timeout exceeded: no slot became available within 1s".into())
     );
 
-    // By priority, then in order.
+    // Tasks start by priority, and then in submission order.
     let say = |word: &str| format!("echo {word} >> {}", record.display());
     let mut waiting = Vec::new();
     for (priority, word) in [("-5", "last"), ("0", "second"), ("7", "first"), ("0", "third")] {
@@ -150,12 +150,12 @@ async fn what_waits_says_why_and_ends_when_it_has_to() {
     assert_eq!(page["total"], 0, "nothing of it was sent: {page:#}");
 }
 
-/// So long from now, as people write it.
+/// Returns the time `from_now` in the future, in RFC 3339.
 fn humantime_at(from_now: Duration) -> String {
     humantime::format_rfc3339_seconds(SystemTime::now() + from_now).to_string()
 }
 
-/// What was cancelled because a task failed comes back with it, and waits for it as before.
+/// Tasks that were canceled because a dependency failed are retried with it, and wait for it as before.
 #[tokio::test]
 async fn a_graph_that_broke_comes_back_as_a_whole() {
     let cluster = Cluster::start(1).await;
@@ -213,7 +213,7 @@ async fn a_retry_points_out_dependents_and_ignores_dependencies_on_request() {
     cluster.reaches(&third, &["succeeded"]).await;
 }
 
-/// People who ask for what failed mean what is out of attempts as well.
+/// The filter `failed` includes tasks that have exhausted their attempts.
 #[tokio::test]
 async fn failed_tasks_are_listed_with_those_that_are_out_of_attempts() {
     let cluster = Cluster::start(1).await;
@@ -230,7 +230,7 @@ async fn failed_tasks_are_listed_with_those_that_are_out_of_attempts() {
     assert_eq!(dead["total"], 1);
 }
 
-/// Whoever waits for a task hears why it does not start, once.
+/// `--wait` reports once why the task does not start.
 #[tokio::test]
 async fn a_submission_that_waits_says_why() {
     let cluster = Cluster::start(1).await;

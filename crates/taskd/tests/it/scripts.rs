@@ -1,4 +1,4 @@
-//! A script behaves as it does under cron or systemd: what it inherits, and what becomes of its background processes.
+//! A script behaves as it does under cron or systemd, in its inherited state and in the handling of its background processes.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

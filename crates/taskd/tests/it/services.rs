@@ -1,4 +1,4 @@
-//! Typed services and the typed client, on a node inside this program.
+//! Typed services and the typed client, on a node that is embedded in this process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,23 +13,23 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// What the handler is to do.
+/// The action that the handler performs.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 enum Order {
-    /// Fails for good.
+    /// Fails permanently.
     Refuse,
-    /// Saves a checkpoint and fails, until it is given one that says how often.
+    /// Saves a checkpoint and fails, until the checkpoint has reached `steps`.
     Climb { steps: u32 },
-    /// Says how far it is, and waits to be ended.
+    /// Reports progress, and waits to be canceled.
     Wait,
-    /// Panics, the first time.
+    /// Panics in the first attempt.
     Panic,
-    /// Does a little in a thread of its own.
+    /// Computes a value on a separate thread.
     Compute { up_to: u64 },
 }
 
-/// What it answers.
+/// The handler's result.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Done {
     attempt: u32,
@@ -125,7 +125,7 @@ fn failure(task: &TaskView) -> &str {
 #[tokio::test]
 async fn what_no_attempt_can_do_is_tried_once_and_the_rest_again() {
     let fixture = Fixture::start().await;
-    // A payload that is no order never reaches the handler.
+    // A payload that does not deserialize never reaches the handler.
     let misspelt = Task::new("work", &serde_json::json!({ "climb": { "stepz": 3 } })).unwrap().retries(3);
     let misspelt = fixture.client.submit(misspelt).await.unwrap();
     let task = ended(&misspelt).await;
@@ -140,7 +140,7 @@ async fn what_no_attempt_can_do_is_tried_once_and_the_rest_again() {
     assert_eq!(failure(&task), "there is no such volume");
     assert!(refused.result::<Done>().await.is_err(), "what failed has no result");
 
-    // Each attempt goes on from the checkpoint of the one before.
+    // Each attempt continues from the previous one's checkpoint.
     let climb = fixture.submit(&Order::Climb { steps: 3 }).await;
     let task = ended(&climb).await;
     assert_eq!((task.state, task.attempt_count), (TaskState::Succeeded, 4), "{task:?}");
@@ -148,7 +148,7 @@ async fn what_no_attempt_can_do_is_tried_once_and_the_rest_again() {
     assert_eq!((done.attempt, done.value), (4, 3));
     assert!(done.epoch > 0, "it was shown its leader's authority: {done:?}");
 
-    // Out of attempts, and the last reason is kept.
+    // The task exhausts its attempts, and retains the last error.
     let dead = fixture.submit(&Order::Climb { steps: 99 }).await;
     let task = ended(&dead).await;
     assert_eq!((task.state, task.attempt_count), (TaskState::Dead, 4), "{task:?}");
@@ -165,7 +165,7 @@ async fn a_handler_is_followed_cancelled_and_may_panic() {
         seen.extend(task.progress.as_ref().map(ToString::to_string));
     });
     let cancelling = async {
-        // Progress first: it goes out about once a second.
+        // Wait for the progress first, which is sent about once a second.
         timeout(SOON, async {
             while waits.status().await.unwrap().progress.is_none() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -185,7 +185,7 @@ async fn a_handler_is_followed_cancelled_and_may_panic() {
         "the handler was told, and went on to its end"
     );
 
-    // A panic is the attempt's, not the node's.
+    // A panic fails the attempt, not the node.
     let panics = fixture.submit(&Order::Panic).await;
     let task = ended(&panics).await;
     assert_eq!((task.state, task.attempt_count), (TaskState::Succeeded, 2), "{task:?}");

@@ -1,4 +1,4 @@
-//! The task log without a leader and without a node; and a cluster that comes back from a file.
+//! Access to the task log without a leader or a node, and restoring a cluster from a snapshot.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::support::{Cluster, Ran, SOON, run};
 use harness::until;
 use serde_json::Value;
 
-/// A command that needs no node: `taskd GROUP ARGS… --config` of the first node.
+/// Runs a command that needs no node: `taskd GROUP ARGS… --config`, with the first node's file.
 async fn beside(cluster: &Cluster, args: &[&str]) -> Ran {
     let config = cluster.nodes[0].config_path().to_str().unwrap();
     run(&[args, &["--config", config]].concat()).await
@@ -24,7 +24,7 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap()
 }
 
-/// Saved, wiped, restored: what had ended is there, what waited runs, what ran runs again after its fence.
+/// After a save, a wipe and a restore, finished tasks exist, waiting tasks run, and running tasks restart after their fence.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_cluster_comes_back_from_its_snapshot() {
@@ -34,20 +34,20 @@ async fn a_cluster_comes_back_from_its_snapshot() {
         config.set("coordination.root", "\"/production/taskd\"");
     });
     let mut cluster = cluster.await.started().await;
-    // Of this one nothing but its key will be left.
+    // Only the idempotency key of this task will remain.
     let forgotten = cluster.submit(&["--idempotency-key", "long-ago", "--", "true"]).await;
     cluster.reaches(&forgotten, &["succeeded"]).await;
     let succeeded = cluster.submit(&["--idempotency-key", "once", "--name", "first", "--", "true"]).await;
     cluster.reaches(&succeeded, &["succeeded"]).await;
     let running = cluster.submit(&["--lock", "disk", "--", "sleep", "1000"]).await;
     cluster.reaches(&running, &["running"]).await;
-    // Its payload lies beside the log.
+    // This task's payload is stored outside of the log.
     let large = format!("true {}", "x".repeat(20_000));
     let waiting = cluster.submit(&["--lock", "disk", "--", "sh", "-c", &large]).await;
     let add = ["schedule", "add", "nightly", "--cron", "0 0 1 1 *", "--", "true"];
     assert_eq!(cluster.cli(&add).await.code, 0);
     assert_eq!(cluster.cli(&["cluster", "priority", "n2", "7"]).await.code, 0);
-    // What operators have said.
+    // Settings made by operators.
     let orders: [&[&str]; 3] = [
         &["node", "drain", "n9", "--absent", "--reason", "new disks"],
         &["quota", "set", "scrub", "--running", "2"],
@@ -63,7 +63,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     .await;
     let before = cluster.nodes[0].status().await.unwrap();
 
-    // While it serves; and the file is nobody else's to read, and nobody else's is replaced.
+    // Save while the cluster is serving. The file is private, and an existing file is not replaced.
     let file = cluster.dir.path().join("monday");
     let file = file.to_str().unwrap();
     let saved = done(&cluster, &["snapshot", "save", file]).await;
@@ -71,7 +71,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     assert_eq!(std::fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
     beside(&cluster, &["snapshot", "save", file]).await.refused(2, &["already exists"]);
     beside(&cluster, &["snapshot", "restore", file]).await.refused(1, &["live members", "stop every node"]);
-    // Nor by force: whoever lives would go on with what is taken away.
+    // Even `--force` is rejected, because live nodes would continue with the replaced state.
     let forced = beside(&cluster, &["snapshot", "restore", file, "--force"]).await;
     forced.refused(1, &["live members", "stop every node"]);
     assert_eq!(cluster.task(&succeeded).await["state"], "succeeded", "nothing was touched");
@@ -79,7 +79,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    // Nobody leads, no node runs.
+    // Save again while no node is running.
     let late = cluster.dir.path().join("late");
     let late = late.to_str().unwrap();
     let saved = done(&cluster, &["snapshot", "save", late]).await;
@@ -108,7 +108,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
         beside(&cluster, &["snapshot", "restore", late]).await.refused(1, &[]);
         let ran = beside(&cluster, &["snapshot", "restore", late, "--force", "-o", "json"]).await;
         if ran.code == 0 {
-            // A snapshot does not know what was started after it; whatever it was, it is over.
+            // A snapshot has no record of attempts that started after it, so the restore waits out their fence.
             assert!(ran.took >= Duration::from_secs(6) && ran.stderr.contains("--stopped"), "{ran:?}");
         }
         (ran.code == 0).then(|| ran.json())
@@ -119,7 +119,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let verified = done(&cluster, &["db", "verify"]).await;
     assert_eq!(verified["sound"], true, "{verified:#}");
 
-    // Who belongs to the old one does not join, and says why.
+    // A node of the old cluster does not join, and logs why.
     let old = &mut cluster.nodes[0];
     old.spawn();
     let (status, _) = old.ended(SOON).await;
@@ -158,7 +158,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let quotas = cluster.cli(&["quota", "list", "-o", "json"]).await.json();
     assert_eq!(quotas["quotas"][0]["quota"]["running"], 2, "{quotas:#}");
     assert_eq!(cluster.cli(&["cluster", "resume"]).await.code, 0);
-    // The lock was held; after the fence what held it runs anew, under a token that nothing of the old one's is.
+    // After the fence, the task that held the lock runs again, with a token above all those of the old cluster.
     let second = until("what was running runs again", SOON, async || {
         let task = cluster.task(&running).await;
         (task["state"] == "running" && task["attempt_count"] == 2).then_some(task)
@@ -173,7 +173,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     assert_eq!(cluster.cli(&["task", "cancel", &running]).await.code, 0);
     cluster.reaches(&waiting, &["succeeded"]).await;
 
-    // The same file, into a root of its own.
+    // Restore the same file into another root.
     let hosts = cluster.coordinator().hosts();
     let copy = format!("{hosts}/copy/taskd");
     let ran = run(&["snapshot", "restore", late, "--coordination", &copy, "-o", "json"]).await;
@@ -181,7 +181,7 @@ async fn a_cluster_comes_back_from_its_snapshot() {
     let copied = ran.json();
     assert_ne!(copied["cluster"], restored["cluster"], "no two are the same");
     run(&["snapshot", "restore", late, "--coordination", &copy]).await.refused(1, &["not empty", "--force"]);
-    // Where nothing can run any more nobody has to wait; the epoch goes on from the one that is replaced.
+    // With `--stopped`, there is no wait. The epoch continues from that of the replaced cluster.
     let over = ["snapshot", "restore", late, "--coordination", &copy, "--force", "--stopped", "-o", "json"];
     let ran = run(&over).await;
     assert!(ran.code == 0 && ran.stderr.is_empty(), "{ran:?}");

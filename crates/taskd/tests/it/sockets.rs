@@ -1,4 +1,4 @@
-//! The Unix socket of a node: who has it, who reaches the node through it, and when.
+//! The Unix socket of a node: its ownership, and when clients can use it.
 
 use std::collections::VecDeque;
 use std::fs::Permissions;
@@ -17,7 +17,7 @@ use nix::sched::{CloneFlags, unshare};
 use crate::support::node::{TASKD, release};
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, run, run_at};
 
-/// Silent connections that a flood holds open: more than the node that is flooded may have files.
+/// Number of idle connections that a flood holds open. It exceeds the flooded node's limit on open files.
 const FLOOD: usize = 600;
 
 /// One node with a socket, and its path.
@@ -41,7 +41,7 @@ async fn a_socket_is_a_way_in_as_long_as_its_node_lives() {
     let ran = run_at(&format!("127.0.0.1:1,{address}"), &["task", "list"]).await;
     assert_eq!(ran.code, 0, "it may stand beside others: {ran:?}");
 
-    // Another node that is told to use the same one is no worse than with a taken port.
+    // Another node with the same socket path fails as it would for a port that is in use.
     let mut other = NodeConfig::embedded("n2", &free_addresses(1)[0], &cluster.dir.path().join("n2"));
     other.set("node.socket", &format!("{path:?}"));
     let mut other = Node::new(other, cluster.dir.path());
@@ -67,7 +67,7 @@ async fn a_socket_is_a_way_in_as_long_as_its_node_lives() {
     assert!(!path.exists());
 }
 
-/// Silent connections use up all files that the node may open. Its socket has kept some for its own callers.
+/// Idle connections exhaust the node's file descriptors, except those that it reserves for its Unix socket.
 #[tokio::test]
 async fn a_flood_of_the_port_leaves_the_socket_open() {
     let (mut cluster, path) = with_socket();
@@ -83,7 +83,7 @@ async fn a_flood_of_the_port_leaves_the_socket_open() {
         move || {
             let mut open = VecDeque::new();
             while !enough.load(Ordering::Relaxed) {
-                // Once the node accepts no more, each of these takes its time.
+                // Once the node stops accepting, each of these connections times out.
                 open.extend(TcpStream::connect_timeout(&port, Duration::from_millis(20)).ok());
                 if open.len() > FLOOD {
                     open.pop_front();
@@ -101,8 +101,8 @@ async fn a_flood_of_the_port_leaves_the_socket_open() {
     assert!(asked.iter().all(|ran| ran.code == 0), "{asked:?}");
 }
 
-/// Everything at its default: root's node on port 10601, and commands that name no address. In a network and a `/run` of this
-/// test's own, since the defaults are this machine's.
+/// Uses the defaults: root's node on port 10601, and commands without an address. The test has its own network namespace and
+/// `/run`, because the defaults apply to the whole machine.
 #[test]
 fn without_an_address_commands_find_the_node_of_their_machine() {
     let Some(machine) = Space::create("link set lo up\n") else { return };
@@ -126,7 +126,7 @@ fn without_an_address_commands_find_the_node_of_their_machine() {
         .await;
         assert!(socket.exists());
 
-        // The port is out of reach, so that it is the socket that answers, for every user.
+        // The port is unreachable, so the responses for every user must come through the socket.
         let lo = |state: &str| machine_ip(&["link", "set", "lo", state]);
         let status = ["cluster", "status", "-o", "json"];
         let nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups", "--"];
@@ -137,7 +137,7 @@ fn without_an_address_commands_find_the_node_of_their_machine() {
         }
         lo("up");
 
-        // A host that is another network namespace of this machine, with the same /run.
+        // A client in another network namespace that shares `/run` must not use the socket.
         for user in [&[][..], &nobody] {
             let before = [&["unshare", "--net"], user].concat();
             let (code, _, stderr) = as_typed(&before, &program, &status);
@@ -145,7 +145,7 @@ fn without_an_address_commands_find_the_node_of_their_machine() {
             assert!(stderr.contains("cannot reach 127.0.0.1:10601"), "{before:?}: {stderr}");
         }
 
-        // What a killed daemon leaves costs nothing, and the next one may do without.
+        // The stale socket of a killed daemon does no harm, even if the next daemon has no socket.
         node.kill();
         assert!(socket.exists());
         node.environment.insert("TASKD_NODE__SOCKET".to_owned(), String::new());
@@ -165,7 +165,7 @@ fn machine_ip(words: &[&str]) {
     assert!(Command::new("ip").args(words).status().unwrap().success(), "{words:?}");
 }
 
-/// Runs `BEFORE… PROGRAM ARGS…`: exit code, stdout, stderr.
+/// Runs `BEFORE… PROGRAM ARGS…`, and returns the exit code, stdout and stderr.
 fn as_typed(before: &[&str], program: &Path, args: &[&str]) -> (i32, String, String) {
     let words = [before, &[program.to_str().unwrap()], args].concat();
     let done = release(Path::new(words[0]), &words[1..]).output().unwrap();

@@ -1,5 +1,5 @@
-//! Programs spawn these calls, which takes futures that are `Send`. No documentation says whether one is, so that the list of the
-//! library face cannot; the compiler does. Nothing here runs.
+//! Applications spawn these calls, so their futures must be `Send`. The documentation does not show that, so the listing of the
+//! public API cannot check it, but the compiler can. Nothing here runs.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use taskd::{Builder, NodeHandle};
 
 const _: fn() = every_call;
 
-/// A task service names every field of a process, since nobody gives it one to start from.
+/// A task service must name every field of a `Process`, because it has no base value to update.
 const _: fn(Vec<String>) -> Process = |argv| Process {
     argv,
     env: BTreeMap::new(),

@@ -51,7 +51,7 @@ async fn with_follower(failpoints: &str) -> Cluster {
     let http = free_addresses(2);
     let mut cluster = Cluster::prepare(2, |config| {
         config.set_quoted("tasks.fence_after", "15s");
-        // A new term would end the injected fault.
+        // A new term would clear the injected fault.
         config.set_quoted("coordination.session_timeout", "8s");
         config.set_quoted("http.listen", &http[usize::from(config.id == "n2")]);
         config.set("node.eligible", if config.id == "n1" { "true" } else { "false" });

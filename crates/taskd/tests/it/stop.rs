@@ -1,4 +1,4 @@
-//! SIGTERM at random moments: the process always ends in time, with the right exit code, and leaves nothing behind.
+//! SIGTERM at random moments: the process always exits in time, with the right exit code, and leaves nothing behind.
 
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
@@ -10,13 +10,13 @@ use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// The default of `stop.deadline`, and what the watchdog and a busy machine may add.
+/// The default of `stop.deadline`, plus a margin for the watchdog and a busy machine.
 const DEADLINE: Duration = Duration::from_millis(5000 + 500);
 
-/// Set it to run a failure's moments again.
+/// The environment variable that sets the seed, to reproduce a failure.
 const SEED: &str = "TASKD_TEST_SEED";
 
-/// Draws moments, and says which.
+/// A source of random delays that prints its seed.
 struct Moments(StdRng);
 
 impl Moments {
@@ -26,7 +26,7 @@ impl Moments {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// Lets a random time pass: the moment is what is tested.
+    /// Sleeps for a random time, because the timing of the signal is under test.
     async fn pass(&mut self, milliseconds: Range<u64>) -> Duration {
         let pause = Duration::from_millis(self.0.random_range(milliseconds));
         tokio::time::sleep(pause).await;
@@ -34,7 +34,7 @@ impl Moments {
     }
 }
 
-/// Sends SIGTERM `times` times and checks the end.
+/// Sends SIGTERM `times` times and checks how the process exits.
 async fn stops(node: &mut Node, times: usize, codes: &[i32], moment: &str) {
     let logged = node.log().len();
     for _ in 0..times {
@@ -44,7 +44,7 @@ async fn stops(node: &mut Node, times: usize, codes: &[i32], moment: &str) {
     let left = node.shims();
     eprintln!("{moment}: {status} after {took:?}");
     assert!(took < DEADLINE, "{moment}: {status} after {took:?}\n{}", &node.log()[logged..]);
-    // Before its first line a process has nothing to end, and does not catch signals yet.
+    // Before its first log line, a process has nothing to clean up and does not catch signals yet.
     let unborn = status.signal() == Some(15) && node.log().len() == logged;
     let right = status.code().is_some_and(|code| codes.contains(&code));
     assert!(right || unborn, "{moment}: {status} after {took:?}\n{}", &node.log()[logged..]);
@@ -56,7 +56,7 @@ async fn during_boot_with_zookeeper_unreachable() {
     let mut moments = Moments::new();
     let dir = tempfile::tempdir().unwrap();
     let address = free_addresses(1).remove(0);
-    // Nobody listens on port 1; and nobody answers behind the listener, which never accepts.
+    // Port 1 refuses connections, and the listener never accepts or responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for hosts in ["127.0.0.1:1".to_owned(), silent.local_addr().unwrap().to_string()] {
         let config = NodeConfig::new("n1", &address, &hosts, &dir.path().join("n1"));
@@ -78,7 +78,7 @@ async fn while_joining_leading_and_running_tasks() {
         let after = moments.pass(range).await;
         stops(&mut cluster.nodes[0], 1, &[0], &format!("{after:?} after the start")).await;
     }
-    // What does not hear SIGTERM is killed after its grace; a second SIGTERM changes nothing.
+    // Tasks that ignore SIGTERM are killed after their grace period; a second SIGTERM changes nothing.
     for (times, range) in [(1, 0..1), (2, 0..300), (1, 200..2500)] {
         cluster.nodes[0].spawn();
         cluster.healthy(1).await;
@@ -88,7 +88,7 @@ async fn while_joining_leading_and_running_tasks() {
         stops(&mut cluster.nodes[0], times, &[0], &moment).await;
         nothing_left_of(&ids);
     }
-    // And the tasks were not lost with the node: it was asked to stop, so they run again.
+    // The node stopped gracefully, so its tasks are not lost and run again.
     cluster.nodes[0].spawn();
     cluster.healthy(1).await;
     let page = cluster.cli(&["task", "list", "-o", "json"]).await.json();
@@ -111,7 +111,7 @@ async fn while_zookeeper_is_silent() {
         cluster.coordinator().pause();
         let after = moments.pass(range).await;
         let moment = format!("leading, ZooKeeper silent for {after:?}");
-        // A session that cannot be closed is left to expire; the stop itself is in time all the same.
+        // A session that cannot be closed is left to expire, and the stop still meets its deadline.
         stops(&mut cluster.nodes[0], 1, &[0], &moment).await;
         nothing_left_of(&ids);
         cluster.coordinator().resume();
@@ -145,7 +145,7 @@ async fn with_its_own_coordination_service() {
     }
 }
 
-/// Two tasks that ignore SIGTERM, one of them with a grandchild in a session of its own.
+/// Starts two tasks that ignore SIGTERM, one of them with a grandchild in its own session.
 async fn stubborn(cluster: &Cluster) -> Vec<String> {
     let mut ids = Vec::new();
     for detached in ["", "setsid"] {

@@ -1,4 +1,4 @@
-//! Virtual IPs as an operator sees them: three real daemons that make dry runs on this machine's loopback interface.
+//! Virtual IPs from an operator's perspective: three real daemons in dry-run mode on this machine's loopback interface.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use crate::support::{Cluster, Node, NodeConfig, SESSION_TIMEOUT, SOON, free_addresses, run_at};
 
-/// Of the harness's coordination service.
+/// The tick of the harness's coordination service.
 const TICK: Duration = Duration::from_millis(500);
 /// The default of `takeover_grace`.
 const GRACE: Duration = Duration::from_secs(2);
-/// What this machine may be late by, with everything else that runs on it.
+/// The delay that a busy machine may add.
 const NOISE: Duration = Duration::from_secs(10);
 
 /// Nodes whose role `storage` is the loopback interface.
@@ -52,14 +52,14 @@ impl Operator for Cluster {
         ran.json()
     }
 
-    /// One service of `vip list`, as whichever node answers sees it.
+    /// Returns one service of `vip list`, from any node that responds.
     async fn service(&self, name: &str) -> Option<Value> {
         let ran = self.cli(&["vip", "list", "-o", "json"]).await;
         let page = (ran.code == 0).then(|| ran.json())?;
         page["services"].as_array()?.iter().find(|service| service["service"] == name).cloned()
     }
 
-    /// Waits until one of the nodes holds `iscsi` and nobody else is said to; returns which.
+    /// Waits until one of `nodes` is the only reported holder of `iscsi`, and returns that node.
     async fn held_by(&self, nodes: &[&str]) -> String {
         let mut last = Value::Null;
         let held = tokio::time::timeout(SOON, async {
@@ -75,7 +75,7 @@ impl Operator for Cluster {
         held.await.unwrap_or_else(|_| panic!("iscsi never was held by one of {nodes:?}: {last:#}"))
     }
 
-    /// Gives an order, which must be carried out; returns what was said.
+    /// Runs a command that must succeed, and returns its output.
     async fn orders(&self, args: &[&str]) -> String {
         let ran = self.cli(args).await;
         assert_eq!(ran.code, 0, "{ran:?}");
@@ -86,7 +86,7 @@ impl Operator for Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_applied_moved_drained_and_stopped() {
     let mut cluster = cluster(3).await;
-    // Not before it has looked.
+    // The node reports this only after it has read the configuration.
     until("it is known that none is configured", SOON, async || {
         let ran = cluster.cli(&["vip", "list"]).await;
         (ran.code == 0).then(|| assert!(ran.stdout.contains("no virtual IPs are configured"), "{ran:?}"))
@@ -96,13 +96,13 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
     let applied = cluster.apply(&iscsi("preferred = [\"n1\", \"n2\"]")).await;
     assert_eq!(applied["revision"], 1);
     assert!(applied["changes"][0].as_str().unwrap().starts_with("service iscsi"), "{applied:#}");
-    // n1 has half a second before the next in the order may: a busy machine may be later, and that is right.
+    // n1 has a head start of half a second over the next candidate, which may legitimately win on a busy machine.
     if cluster.held_by(&["n1", "n2", "n3"]).await != "n1" {
         cluster.orders(&["vip", "move", "iscsi", "--to", "n1"]).await;
         cluster.held_by(&["n1"]).await;
     }
 
-    // Each node by itself knows the same, and says that it is a dry run.
+    // Each node reports the same holder, and that this is a dry run.
     for node in &cluster.nodes {
         let what = format!("{} knows who holds it", node.id);
         until(&what, SOON, async || {
@@ -112,7 +112,7 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
         })
         .await;
     }
-    // Nothing of this machine believes in addresses that are not there.
+    // A dry run executes no hooks, because the addresses do not really exist.
     cluster.nodes[0].logged("dry run: would run hook `/bin/false take iscsi 192.0.2.241`", 1, SOON).await;
     cluster.nodes[0].logged("dry run: would add the addresses", 1, SOON).await;
     assert!(!cluster.nodes[0].log().contains("exited with"), "no hook was run");
@@ -125,14 +125,14 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
         "{why}"
     );
 
-    // Moves are for the leader, whoever is asked; what has moved stays.
+    // The leader executes a move, whichever node receives it, and the service stays on its new node.
     for node in ["n3", "n1", "n2"] {
         cluster.orders(&["vip", "move", "iscsi", "--to", node]).await;
         cluster.held_by(&[node]).await;
     }
     cluster.cli(&["vip", "move", "ftp"]).await.refused(4, &["ftp"]);
 
-    // A drained node holds nothing, and says why.
+    // A drained node holds nothing, and the reason is shown.
     cluster.orders(&["vip", "drain", "n2", "--why", "kernel update"]).await;
     let holder = cluster.held_by(&["n1", "n3"]).await;
     let list = cluster.orders(&["vip", "list"]).await;
@@ -141,7 +141,8 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
     assert!(why.contains("n2 is drained (kernel update)"), "{why}");
     cluster.orders(&["vip", "undrain", "n2"]).await;
 
-    // A node that is stopped gives it up before it leaves: nobody waits for its session, nor for a grace.
+    // A stopping node releases the service before it leaves, so its successor waits neither for the session nor for a grace
+    // period.
     let since = Instant::now();
     let (status, _) = cluster.node_mut(&holder).stop().await;
     assert_eq!(status.code(), Some(0));
@@ -151,7 +152,7 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
     let log = cluster.node(&next).log();
     assert!(!log.contains("panicked"), "{log}");
 
-    // Disabled, it is nobody's, which is no fault.
+    // A disabled service has no holder, which is not a fault.
     let applied = cluster.apply(&iscsi("preferred = [\"n1\", \"n2\"]\nenabled = false")).await;
     assert_eq!(applied["changes"], serde_json::json!(["service iscsi: enabled true → false"]));
     until("nobody holds it", SOON, async || {
@@ -193,7 +194,7 @@ async fn after_kill_9_a_successor_takes_it() {
     let mut cluster = cluster(3).await;
     cluster.apply(&iscsi("")).await;
     let mut holder = cluster.held_by(&["n1", "n2", "n3"]).await;
-    // The second one is the leader, whether or not the first was.
+    // The second holder that is killed is the leader, whether or not the first was.
     for _ in 0..2 {
         let since = Instant::now();
         cluster.node_mut(&holder).kill();
@@ -202,7 +203,7 @@ async fn after_kill_9_a_successor_takes_it() {
         let took = since.elapsed();
         assert!(took >= GRACE, "the grace was not waited: {took:?}");
         assert!(took < SESSION_TIMEOUT + TICK + GRACE + NOISE, "it took {took:?}");
-        // What comes back does not take it back.
+        // A node that returns does not take the service back.
         cluster.node_mut(&holder).spawn();
         cluster.healthy(3).await;
         assert_eq!(cluster.held_by(&["n1", "n2", "n3"]).await, next);
@@ -218,7 +219,7 @@ async fn after_kill_9_a_successor_takes_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
     let cluster = Cluster::start_with(1, |config| config.set("vip.backend", "\"off\"")).await;
-    // A node that takes no part serves the configuration all the same.
+    // A node with virtual IPs disabled still serves the configuration.
     let (first, second) = (iscsi(""), iscsi("failback = true\npreferred = [\"n1\"]"));
     let file = cluster.file("vips.toml", &first);
     let file = file.to_str().unwrap();
@@ -249,7 +250,7 @@ async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
         .await
         .refused(4, &["revision 9 not found", "taskd config history"]);
 
-    // Fences belong to services: an address does not go from one to another in one step, nor soon after.
+    // Fences are per service, so an address cannot move to another service in one step, or soon after its removal.
     let renamed = first.replace("service.iscsi", "service.block");
     let file = cluster.file("renamed.toml", &renamed);
     let rename = ["config", "apply", file.to_str().unwrap(), "--remove"];
@@ -264,12 +265,12 @@ async fn a_configuration_has_revisions_and_one_writer_at_a_time() {
     });
     applied.await;
 
-    // Where the kernel could not keep an address for a second, the service is refused.
+    // A service is rejected if its address lifetime in the kernel would be under a second.
     let short = cluster.file("short.toml", &iscsi("takeover_grace = \"100ms\""));
     let ran = cluster.cli(&["config", "apply", short.to_str().unwrap(), "--remove"]).await;
     ran.refused(2, &["service.iscsi.takeover_grace", "set takeover_grace to"]);
 
-    // What only a node that takes part can do.
+    // Listing requires a node with virtual IPs enabled, but draining does not.
     cluster.cli(&["vip", "list"]).await.refused(1, &["virtual IPs are disabled", "--addr"]);
     assert_eq!(cluster.orders(&["vip", "drain", "n7"]).await, "n7 is drained");
     assert_eq!(cluster.orders(&["vip", "undrain", "n7"]).await, "n7 can hold services again");
@@ -286,7 +287,7 @@ async fn sighup_reads_the_facts_again() {
         (service["state"] == "down").then_some(())
     })
     .await;
-    // It is a fault that people see without looking for it.
+    // The cluster status reports the fault.
     let status = cluster.cli(&["cluster", "status"]).await;
     assert_eq!(status.code, 3, "{status:?}");
     assert!(status.stdout.contains("service iscsi: DOWN: no eligible node"), "{status:?}");
@@ -348,12 +349,12 @@ async fn one_that_takes_no_part_lets_the_leader_answer() {
         .refused(4, &["service ftp not found; configured services: iscsi"]);
 }
 
-/// "None is configured" would be taken for an answer.
+/// A node that has not read the configuration must not report that no virtual IPs are configured.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_read_nothing_yet_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let address = free_addresses(1).remove(0);
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     let mut node =
         Node::new(NodeConfig::new("n1", &address, "127.0.0.1:1", &dir.path().join("n1")), dir.path());
     node.spawn();
@@ -361,7 +362,7 @@ async fn a_node_that_has_read_nothing_yet_says_so() {
     for command in commands {
         let ran = until("it answers", SOON, async || {
             let ran = run_at(&address, command).await;
-            // At first nothing listens, and then its virtual IPs are not started yet.
+            // At first nothing listens, and then the virtual IP component has not started yet.
             ran.stderr.contains("has not loaded the virtual IP configuration").then_some(ran)
         })
         .await;

@@ -1,7 +1,7 @@
-//! A component that blocks its thread for ever, in boot, in run and in stop: its node gives up its leadership at once,
-//! another one leads without waiting for a session's end, and the process ends with an exit code of its own and a
-//! message that names the component, its phase and how long it has been there. Its session is not closed: that would
-//! release what it fences while it may be alive.
+//! A component blocks its thread forever during boot, operation or shutdown. Its node immediately releases the leadership,
+//! another node leads without waiting for the session to expire, and the process exits with a dedicated code and a message that
+//! names the component, its phase and the time in that phase. The session is not closed, because that would lift its fence while
+//! the work may still be running.
 
 mod auxiliary;
 
@@ -19,28 +19,28 @@ use taskd::runner::{ShimProgram, Task, TaskService, Unfit, Work};
 use taskd::{Config, HangPolicy, Node, NodeHandle, Wedge};
 use tokio::time::timeout;
 
-/// Long, so that nobody can mistake the end of the session for a leadership that was given up.
+/// A long session timeout, so that its expiry cannot be mistaken for a release of the leadership.
 const SESSION: Duration = Duration::from_secs(6);
 
-/// Of the tests' coordination service.
+/// The tick of the tests' coordination service.
 const TICK: Duration = Duration::from_millis(500);
 
-/// When leadership is given up, and when the process ends.
+/// The durations of a stall after which the leadership is released, and after which the process exits.
 const GIVE_UP: Duration = Duration::from_secs(1);
 const LAST: Duration = Duration::from_secs(4);
 
-/// What a machine with many times the work that it can do adds to a claim and a recovery; alone they take 0.1 s.
+/// The delay that a heavily overloaded machine adds to a claim and a recovery, which otherwise take 0.1 s.
 const NOISE: Duration = Duration::from_secs(5);
 
-/// `serve`: the watchdog ended the process; the stop missed its deadline.
+/// The exit codes of `serve` when the watchdog has terminated the process, and when the stop has missed its deadline.
 const WEDGED: i32 = 70;
 const STOP_LATE: i32 = 71;
 
-/// What the node logs when it gives its leadership up, and when it ends.
+/// The node's log messages when it releases the leadership, and when it exits.
 const GAVE_UP: &str = "this node cannot be leader until it recovers";
 const ENDING: &str = "terminating the process";
 
-/// Two healthy nodes and `n1`, the leader, with faults switched on.
+/// Starts the leader `n1` with failpoints, and two healthy nodes.
 async fn led_by_n1(failpoints: &str) -> Cluster {
     let mut cluster = prepared().await;
     cluster.nodes[0].spawn_with_failpoints(failpoints);
@@ -64,14 +64,14 @@ async fn prepared() -> Cluster {
     .await
 }
 
-/// Makes every loop of `n1` turn until one of them hangs, and n1 says so.
+/// Drives every loop of `n1` until one of them hangs and n1 logs that.
 async fn driven(cluster: &Cluster) {
     let n1 = cluster.node("n1");
     let drive = async {
         loop {
             let submit = ["task", "submit", "--submit-timeout", "500ms", "--label", "node=n1", "--", "true"];
             let (submitted, status) = tokio::join!(run_at(&n1.address, &submit), n1.status());
-            // Some of them come to nothing, once it hangs.
+            // Some requests fail once the loop hangs.
             drop((submitted, status));
         }
     };
@@ -82,7 +82,7 @@ async fn driven(cluster: &Cluster) {
     }
 }
 
-/// What another node knows of who leads.
+/// Returns the leader other than n1 that n2 reports, and whether it is serving.
 async fn others_leader(cluster: &Cluster) -> Option<(String, bool)> {
     let status = cluster.node("n2").status().await?;
     let leader = &status["leader"];
@@ -95,8 +95,8 @@ async fn lists_n1(cluster: &Cluster) -> Option<bool> {
     Some(status["members"].as_array()?.iter().any(|member| member["node"] == "n1"))
 }
 
-/// The line with which the process ended, checked: `the COMPONENT is hung: WHAT has blocked a thread for S s in phase
-/// PHASE (entered P s ago)`.
+/// Checks the process's last message:
+/// `the COMPONENT is hung: WHAT has blocked a thread for S s in phase PHASE (entered P s ago)`.
 fn last_words(log: &str, component: &str, what: &str, phase: &str) {
     let ended =
         log.lines().rfind(|line| line.contains(ENDING)).unwrap_or_else(|| panic!("no end in:\n{log}"));
@@ -111,13 +111,13 @@ fn last_words(log: &str, component: &str, what: &str, phase: &str) {
     assert!(entered >= blocked - 0.2, "{ended}");
 }
 
-/// The leader hangs, and has just said so. If `turns`, its quorum does not, and deletes `leader`.
+/// Checks the failover after the leader has logged a hang. If `turns`, its quorum loop still runs, and deletes `leader`.
 async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
     let gave_up = Instant::now();
     if turns {
         let leads = until("another node leads", SOON, async || others_leader(cluster).await).await;
         eprintln!("{} leads {:?} after n1 gave up", leads.0, gave_up.elapsed());
-        // Long before the end of the session, which begins to run out when the process ends.
+        // This is long before the session expires, because its timeout starts only when the process exits.
         let ended = cluster.node_mut("n1").has_ended();
         assert!(
             ended.is_none(),
@@ -133,7 +133,7 @@ async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
     let (status, _) = cluster.node_mut("n1").ended(SOON).await;
     let ended = Instant::now();
     assert_eq!(status.code(), Some(WEDGED), "{status}");
-    // Nobody closed its session: its member node outlives it.
+    // The session was not closed, so the member node outlives the process.
     let listed = until("n2 answers", SOON, async || lists_n1(cluster).await).await;
     assert!(listed, "{:?} after its end, n1 is no member any more", ended.elapsed());
     if !turns {
@@ -149,7 +149,7 @@ async fn the_leader_hangs(cluster: &mut Cluster, turns: bool) {
         cluster.reaches(&task, &["succeeded"]).await;
     }
     until("its member node expires", SOON, async || lists_n1(cluster).await.filter(|listed| !listed)).await;
-    // And it can come back.
+    // The node can rejoin.
     cluster.node_mut("n1").spawn();
     cluster.healthy(3).await;
 }
@@ -170,7 +170,7 @@ async fn the_dispatchers_loop() {
     last_words(&cluster.node("n1").log(), "dispatcher", "main loop", "Dispatching");
 }
 
-/// Nobody can delete `leader` then, but the lease flag is down.
+/// A hung quorum loop cannot delete `leader`, but the lease flag is cleared.
 #[tokio::test]
 async fn the_quorums_loop() {
     let mut cluster = led_by_n1("wedge:quorum.run@400").await;
@@ -179,8 +179,8 @@ async fn the_quorums_loop() {
     last_words(&cluster.node("n1").log(), "quorum", "main loop", "Running");
 }
 
-/// Its addresses go with it, and another node takes them. (That the guard removes those of a daemon that hangs or ends is
-/// tested where it can: in namespaces, `vip`'s `local`. A dry run has none.)
+/// The node's addresses move to another node. (A dry run has no real addresses. The `local` tests of `vip` check in network
+/// namespaces that the guard removes those of a daemon that hangs or exits.)
 #[tokio::test]
 async fn the_virtual_ips_loop() {
     let mut cluster = Cluster::prepare(3, |config| {
@@ -188,7 +188,7 @@ async fn the_virtual_ips_loop() {
         config.set("vip.interfaces", "{ storage = \"lo\" }");
     })
     .await;
-    // Late enough that it has settled by then.
+    // The failpoint fires late enough for the node to have reached a steady state.
     cluster.nodes[0].spawn_with_failpoints("wedge:vip.run@250");
     for node in &mut cluster.nodes[1..] {
         node.spawn();
@@ -207,14 +207,14 @@ async fn the_virtual_ips_loop() {
         page["services"][0]["holder"].as_str().map(str::to_owned)
     };
     until("n1 holds it", SOON, async || holds().await.filter(|holder| holder == "n1")).await;
-    // Each order turns its loop.
+    // Each request causes an iteration of the loop.
     let address = cluster.node("n1").address.clone();
     let turn = async {
         loop {
             let undrain = ["vip", "undrain", "n9"];
             let orders = [(); 6].map(|()| run_at(&address, &undrain));
             let ran = futures::future::join_all(orders).await;
-            // Some of them come to nothing, once it hangs.
+            // Some requests fail once the loop hangs.
             drop(ran);
         }
     };
@@ -236,7 +236,7 @@ async fn the_virtual_ips_loop() {
 #[tokio::test]
 async fn the_dispatchers_recovery() {
     let mut cluster = prepared().await;
-    // It takes over from a leader that goes.
+    // n1 takes over from an outgoing leader.
     for node in &mut cluster.nodes[1..] {
         node.spawn();
     }
@@ -263,7 +263,7 @@ async fn the_boot_of_the_runner_and_of_the_quorum() {
     }
     last_words(&cluster.node("n1").log(), "runner", "startup", "Booting");
     last_words(&cluster.node("n2").log(), "quorum", "startup", "Connected");
-    // Nobody waits for them.
+    // The cluster does not wait for the hung nodes.
     let task = cluster.submit(&["--label", "node=n3", "--", "true"]).await;
     cluster.reaches(&task, &["succeeded"]).await;
     for id in ["n1", "n2"] {
@@ -272,7 +272,7 @@ async fn the_boot_of_the_runner_and_of_the_quorum() {
     cluster.healthy(3).await;
 }
 
-/// A stop that hangs ends within its deadline all the same, by the last rung.
+/// A hung stop still meets its deadline, because the watchdog terminates the process.
 async fn stopped(point: &str, component: &str, what: &str, phase: &str) {
     let mut cluster = led_by_n1(&format!("wedge:{point}")).await;
     cluster.node("n1").signal(Signal::SIGTERM);
@@ -282,7 +282,7 @@ async fn stopped(point: &str, component: &str, what: &str, phase: &str) {
     let (status, _) = cluster.node_mut("n1").ended(SOON).await;
     let took = told.elapsed();
     assert_eq!(status.code(), Some(WEDGED), "{status} after {took:?}");
-    // The deadline is the process's own; half a second is what this machine may add to a signal and to an exit.
+    // The process enforces the deadline; half a second is a margin for the delivery of the signal and for the exit.
     assert!(took < Duration::from_millis(5_000 + 500), "{took:?}");
     let listed = until("n2 answers", SOON, async || lists_n1(&cluster).await).await;
     assert!(listed, "its session was closed");
@@ -311,7 +311,7 @@ async fn the_stop_of_the_quorum() {
     stopped("quorum.stop", "quorum", "shutdown", "Running").await;
 }
 
-/// Tells a node to stop whose component's stop waits for ever, without blocking a thread: how it ended, and its log.
+/// Stops a node in which a component's stop waits forever without blocking a thread. Returns the exit code and the log.
 async fn waits_in_stop(failpoints: &str) -> (Option<i32>, String) {
     let mut cluster = Cluster::prepare(1, |_| ()).await;
     cluster.nodes[0].spawn_with_failpoints(failpoints);
@@ -324,7 +324,7 @@ async fn waits_in_stop(failpoints: &str) -> (Option<i32>, String) {
     (status.code(), log)
 }
 
-/// The owner loop waits for nobody: it aborts what misses its share, and ends the rest in order, within the deadline.
+/// The owner loop never blocks on a component: it aborts one that exceeds its share, and stops the rest within the deadline.
 #[tokio::test]
 async fn a_stop_that_waits_for_ever_is_aborted_and_the_rest_goes_on() {
     for part in ["dispatcher", "runner"] {
@@ -335,7 +335,7 @@ async fn a_stop_that_waits_for_ever_is_aborted_and_the_rest_goes_on() {
     }
 }
 
-/// An owner loop that did wait, which is planted here, aborts nothing: it is the watchdog that ends the process.
+/// With the injected bug, the owner loop waits and aborts nothing, so the watchdog terminates the process.
 #[tokio::test]
 async fn an_owner_loop_that_waits_is_noticed() {
     let (code, log) = waits_in_stop("plant:inline-stop;hold:dispatcher.stop").await;
@@ -344,7 +344,7 @@ async fn an_owner_loop_that_waits_is_noticed() {
     assert!(log.contains("the node is hung in \"stopping"), "{log}");
 }
 
-/// A thread that comes back in time: a warning, and the node leads again.
+/// A thread that unblocks in time causes a warning, and the node leads again.
 #[tokio::test]
 async fn a_block_that_ends_costs_the_term_and_nothing_else() {
     let mut cluster = Cluster::prepare(1, |_| ()).await;
@@ -366,13 +366,13 @@ async fn a_block_that_ends_costs_the_term_and_nothing_else() {
     assert!(status.success(), "{status} after {took:?}");
 }
 
-/// A process that stands still as a whole is not wedged.
+/// A process that is suspended as a whole is not wedged.
 #[tokio::test]
 async fn a_stopped_process_is_not_taken_for_a_wedged_one() {
     let mut cluster = Cluster::start(1).await;
     for _ in 0..2 {
         cluster.nodes[0].signal(Signal::SIGSTOP);
-        // The time that it stands still is what is tested.
+        // The duration of the suspension is under test.
         tokio::time::sleep(LAST + GIVE_UP).await;
         cluster.nodes[0].signal(Signal::SIGCONT);
         cluster.healthy(1).await;
@@ -383,7 +383,7 @@ async fn a_stopped_process_is_not_taken_for_a_wedged_one() {
     assert!(status.success(), "{status} after {took:?}");
 }
 
-/// Hands on what the last rung is told.
+/// A hang policy that forwards each report to a channel.
 #[derive(Debug)]
 struct Tell(mpsc::Sender<Wedge>);
 
@@ -393,7 +393,7 @@ impl HangPolicy for Tell {
     }
 }
 
-/// Blocks its thread in `prepare` or in its work, until the other end is dropped.
+/// Blocks its thread in `prepare` or in its work, until the sender is dropped.
 #[derive(Debug)]
 struct Blocks {
     in_prepare: bool,
@@ -428,7 +428,7 @@ async fn start(config: Config, blocks: Blocks, on_hang: Tell) -> NodeHandle {
     builder.start().await.unwrap()
 }
 
-/// Embedders get the same: a task service of theirs that blocks is named, as work or as the loop that it is called on.
+/// An embedded node also reports a blocking task service, as an attempt or as the loop that calls the service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn an_embedders_service() {
     for (in_prepare, expected) in [(true, "main loop"), (false, "attempt execution")] {
@@ -449,7 +449,8 @@ async fn an_embedders_service() {
         assert!(blocked_for >= LAST - TICK && phase_for >= blocked_for, "{blocked_for:?} {phase_for:?}");
         client.close().await;
         drop(release);
-        // Called once; the embedder decides what follows. This one stops its node, which can now be stopped.
+        // The policy is called once, and the application decides what follows. This one stops the node, which is no longer
+        // blocked.
         let report = timeout(SOON, node.stop()).await.unwrap();
         assert!(report.is_clean(), "{report:?}");
         assert!(told.try_recv().is_err());

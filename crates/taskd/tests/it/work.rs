@@ -1,4 +1,4 @@
-//! The processes and programs that a command costs its node. Counts hold on every machine, whereas times do not.
+//! The forks and execs that a command costs its node. Unlike times, counts are the same on every machine.
 
 use std::process::{Command, Stdio};
 
@@ -9,7 +9,7 @@ use crate::support::{Cluster, SOON};
 
 const COMMANDS: usize = 24;
 
-/// System calls that start a process or a program.
+/// System calls that create a process or execute a file.
 const CALLS: &str = "trace=clone,clone3,fork,vfork,execve";
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn a_short_command_takes_one_program_and_reuses_a_shim() {
             && !line.contains("CLONE_THREAD")
     });
     let programs = count(|line| line.contains("execve") && line.ends_with(" = 0"));
-    // The fork server is one more process and program. A new shim and its init are two more processes.
+    // The fork server adds one process and one exec. A new shim and its init add two processes.
     assert_eq!(programs, 1 + COMMANDS, "{trace}");
     // Mounts by other tests retire shims, so only some reuse is certain.
     let without_reuse = 1 + COMMANDS * if nix::unistd::geteuid().is_root() { 3 } else { 2 };

@@ -1,4 +1,4 @@
-//! What people type, write and save, by way of the real command line, on a real node.
+//! Handling of user input and files, through the real command line and a real node.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ async fn alone() -> Cluster {
     cluster
 }
 
-/// Submits a shell script and waits for its end.
+/// Submits a shell script and waits until it has finished.
 async fn script(cluster: &Cluster, options: &[&str], script: &str) -> Ran {
     cluster.cli(&[&["task", "submit", "--wait"], options, &["--", "sh", "-c", script]].concat()).await
 }
@@ -25,11 +25,11 @@ const RETRIED: [&str; 4] = ["--retries", "1", "--retry-backoff", "10ms"];
 async fn what_is_typed_means_what_it_says() {
     let cluster = alone().await;
 
-    // "$UNSET" is empty: the second task would not run, since the first has its key.
+    // An unset shell variable yields an empty key. If that were accepted, a second task would be dropped as a duplicate.
     let keyed = script(&cluster, &["--idempotency-key", ""], "true").await;
     keyed.refused(2, &["the idempotency key is empty"]);
 
-    // A shell says 137 for a command that was killed, and so does taskd: that is the code to name.
+    // Like a shell, taskd reports 137 for a killed command, so `--no-retry-on` takes that code.
     let killed = script(&cluster, &["--no-retry-on", "137", "--retries", "2"], "echo ran; kill -9 $$").await;
     assert_eq!((killed.code, killed.stdout.as_str()), (137, "ran\n"), "{killed:?}");
 
@@ -39,7 +39,7 @@ async fn what_is_typed_means_what_it_says() {
     let task = cluster.reaches(started.stdout.trim(), &["succeeded"]).await;
     assert_eq!(task["spec"]["rules"]["start_at_ms"], 1_582_945_200_000_u64);
 
-    // For a script that sets quotas before the nodes come that have the kind.
+    // This is only a warning, because a script may set quotas before the nodes with that kind have joined.
     let quota = cluster.cli(&["quota", "set", "exce", "--running", "3"]).await;
     assert_eq!(quota.code, 0, "{quota:?}");
     assert!(quota.stderr.contains("no node supports task kind \"exce\"; available kinds: exec"), "{quota:?}");

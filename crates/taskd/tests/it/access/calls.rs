@@ -1,4 +1,4 @@
-//! Every call of the API, by every role, through every way in.
+//! Tests every API call with every role and every transport.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -23,7 +23,7 @@ use proto::{ClusterId, Incarnation, NodeId, TaskId};
 
 use super::*;
 
-/// Least role that may make a call with a task of root.
+/// The minimum role that may make a call about a task that root owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Least {
     Reader,
@@ -31,7 +31,7 @@ pub(super) enum Least {
     Operator,
 }
 
-/// One call of each kind, about the task `task` of root, and the least role that it needs. None does harm.
+/// Returns one harmless call of each kind about root's task `task`, each with its minimum role.
 pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
     use Least::{Operator, Reader, Submitter};
     let id = task.to_string();
@@ -140,7 +140,7 @@ pub(super) fn calls(via: Via, task: TaskId) -> Vec<(ApiRequest, Least)> {
             },
             Reader,
         ),
-        // For those who do not operate, it is about their own tasks.
+        // For callers other than operators, these calls cover only their own tasks.
         (ApiRequest::BulkIgnoringDependencies { via, order: count.clone() }, Reader),
         (ApiRequest::Bulk { via, order: count }, Reader),
     ]
@@ -207,7 +207,7 @@ async fn every_call_by_every_role_through_every_way_in() {
         for (user, role) in roles {
             let said = here.on(|| refused(user, address, clients())).unwrap();
             assert_eq!(said, needs(role), "user {user} at {address}");
-            // Only nodes forward, and root is the user of this one.
+            // Only nodes may forward calls, and this node runs as root.
             let said = here.on(|| refused(user, address, forwarded())).unwrap();
             assert_eq!(
                 said,
@@ -216,9 +216,9 @@ async fn every_call_by_every_role_through_every_way_in() {
             );
         }
     }
-    // The socket knows users whatever their network.
+    // The Unix socket identifies users in any network namespace.
     assert_eq!(there.on(|| refused(NOBODY, &socket, clients())).unwrap(), needs(Some(Least::Reader)));
-    // Another machine's users are unknown here, root as well.
+    // Users of another machine are not identified, including root.
     for user in [ROOT, NOBODY] {
         assert_eq!(
             there.on(|| refused(user, "10.77.0.1:10601", clients())).unwrap(),
@@ -249,7 +249,7 @@ async fn no_user_locks_the_others_out_of_the_socket() {
         let socket = socket.clone();
         move || {
             become_user(NOBODY);
-            // More than the node lets everybody together begin at a time.
+            // This exceeds the node's total limit on concurrent handshakes.
             let silent: Vec<_> =
                 (0..1_500).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -264,7 +264,7 @@ async fn no_user_locks_the_others_out_of_the_socket() {
                 }
             });
             is_full.send((open.len(), refused)).unwrap();
-            // Ends when the other side is dropped.
+            // Returns when the sender is dropped.
             let _ = until_enough.recv();
             drop(silent);
         }

@@ -1,13 +1,13 @@
-//! Who may do what. The callers are real users of this machine: each is a thread that has given up root, or a command that runs as
+//! Access control. The callers are real users of this machine: each is a thread that has dropped root, or a command that runs as
 //! that user.
 //!
-//! | module | proves |
+//! | Module | Subject |
 //! |---|---|
-//! | `calls` | every call of the API, by every role, through every way in |
+//! | `calls` | every API call, with every role and every transport |
 //! | `execution` | every request that causes execution applies the current role and grants |
-//! | `rights` | what people are told, what they see of others' tasks, and what they may do with their own |
+//! | `rights` | error messages, the visibility of other users' tasks, and permissions on one's own |
 //! | `local` | the cluster of `cargo xtask run` is private |
-//! | `modes` | how a node was started, and reloaded, decides who may use it |
+//! | `modes` | the options at startup and reload determine who may use a node |
 
 mod calls;
 mod execution;
@@ -57,7 +57,7 @@ const SYS: u32 = 3;
 const GAMES: u32 = 5;
 const NOBODY: u32 = 65_534;
 
-/// A client that sends requests as they are, also those for which no typed client exists.
+/// A client that sends raw requests, including those for which no typed client exists.
 #[derive(Clone, Debug)]
 struct Raw(Channel<ApiRequest, ApiResponse>);
 
@@ -70,7 +70,7 @@ impl Rpc for Raw {
     }
 }
 
-/// Network that reaches `unix:PATH` as well.
+/// A network that also connects to `unix:PATH`.
 #[derive(Debug)]
 struct AndSockets;
 
@@ -86,7 +86,7 @@ impl Network for AndSockets {
         Box::pin(async move {
             loop {
                 match UnixStream::connect(&path).await {
-                    // More connections wait than the socket takes. The caller's deadline ends this.
+                    // The socket's backlog is full. The caller's deadline bounds the retries.
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         tokio::time::sleep(Duration::from_millis(5)).await;
                     }
@@ -97,8 +97,7 @@ impl Network for AndSockets {
     }
 }
 
-/// Sends calls to `address` as `user`, whose own group has the same number. Returns the names of those that were refused, or none
-/// if there was no connection.
+/// Sends calls to `address` as `user`, whose primary group has the same ID. Returns the names of the denied calls.
 fn refused(user: u32, address: &str, calls: Vec<ApiRequest>) -> BTreeSet<String> {
     let ask = || {
         become_user(user);
@@ -128,18 +127,18 @@ fn refused(user: u32, address: &str, calls: Vec<ApiRequest>) -> BTreeSet<String>
     thread::scope(|scope| scope.spawn(ask).join().unwrap())
 }
 
-/// Makes this thread, and only it, one of `user`.
+/// Switches only this thread to `user`.
 fn become_user(user: u32) {
     set_thread_groups(&[]).unwrap();
     set_thread_gid(Gid::from_raw(user)).unwrap();
     set_thread_uid(Uid::from_raw(user)).unwrap();
 }
 
-/// The program as other users run it, who may not be able to reach the directory in which it was built.
+/// A copy of the binary for other users, who may not have access to the build directory.
 struct Program(PathBuf);
 
 impl Program {
-    /// Puts a copy into `dir`, which everybody may enter from now on.
+    /// Copies the binary into `dir`, and makes that directory accessible to all users.
     fn copied_to(dir: &Path) -> Self {
         Self::copied(Path::new(TASKD), dir)
     }
@@ -156,7 +155,7 @@ impl Program {
         self.run_by(&["setpriv", "--reuid", &user, "--regid", &user, "--clear-groups"], address, args)
     }
 
-    /// Runs the program by way of another one.
+    /// Runs the binary through the wrapper command `by`.
     fn run_by(&self, by: &[&str], address: &str, args: &[&str]) -> Ran {
         let mut command = Command::new(by[0]);
         harness::process::without_settings(&mut command);
@@ -172,7 +171,7 @@ impl Program {
     }
 }
 
-/// A node with these rules that ends with the test.
+/// Prepares a node with `RULES`, which is killed when the test finishes.
 fn guarded(dir: &Path, address: &str, change: impl FnOnce(&mut NodeConfig)) -> Node {
     let rules = dir.join("access.toml");
     std::fs::write(&rules, RULES).unwrap();
@@ -183,7 +182,7 @@ fn guarded(dir: &Path, address: &str, change: impl FnOnce(&mut NodeConfig)) -> N
     Node::new(config, dir)
 }
 
-/// Starts such a node in a new directory, with a copy of the program for other users, and waits until it leads.
+/// Starts such a node in a new directory, with a copy of the binary for other users, and waits until it leads.
 async fn started(change: impl FnOnce(&mut NodeConfig)) -> (TempDir, String, Program, Node) {
     let address = free_addresses(1).remove(0);
     let dir = tempfile::tempdir().unwrap();

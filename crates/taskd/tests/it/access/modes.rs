@@ -1,4 +1,4 @@
-//! How a node was started, and reloaded, decides who may use it.
+//! The options at startup and reload determine who may use a node.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -47,7 +47,7 @@ async fn rules_are_read_again_and_nodes_that_differ_are_named() {
     close(&cluster.nodes[1]);
     cluster.healthy(2).await;
 
-    // A file that cannot be read changes nothing.
+    // An invalid file changes nothing.
     std::fs::write(&rules, "operators = [\"user:root\"]").unwrap();
     cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
     cluster.nodes[0].logged("unknown key \"operators\"; did you mean operator?", 1, SOON).await;
@@ -79,13 +79,13 @@ async fn a_new_node_for_commands_is_private_and_an_old_one_stays_open() {
     let submit =
         |user, address: &str| taskd.run(user, address, &["task", "submit", "--wait", "--", "true"]).code;
 
-    // As after a restore of a snapshot.
+    // This imitates a restored snapshot.
     std::fs::create_dir_all(dir.path().join("new/keeper")).unwrap();
     let mut new = started("new", &addresses[0], &[]).await;
     assert_eq!((submit(ROOT, &addresses[0]), submit(NOBODY, &addresses[0])), (0, 125));
     assert_eq!(taskd.run(NOBODY, &addresses[0], &["task", "list"]).code, 0);
     new.stop().await;
-    // Its directory remembers it.
+    // The mode persists in the data directory.
     let mut new = started("new", &addresses[0], &[]).await;
     assert_eq!(submit(NOBODY, &addresses[0]), 125);
     new.stop().await;

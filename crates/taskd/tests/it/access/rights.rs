@@ -1,4 +1,4 @@
-//! What people are told, what they see of others' tasks, and what they may do with their own.
+//! Error messages, the visibility of other users' tasks, and permissions on one's own.
 
 use proto::TaskId;
 use proto::api::{Submission, Via};
@@ -35,7 +35,7 @@ async fn people_are_told_what_to_do() {
     )));
     assert_eq!(taskd.run(NOBODY, &address, &["task", "list"]).code, 0);
 
-    // Root inside of a user namespace is the user outside.
+    // Root in a user namespace counts as the user outside of it.
     let unshared =
         ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups", "unshare", "--map-root-user"];
     let ran = taskd.run_by(&unshared, &address, &["task", "submit", "--", "id"]);
@@ -141,9 +141,9 @@ async fn a_submitter_rules_over_its_own() {
     let ran = taskd.run(DAEMON, &address, &["task", "cancel", &other]);
     assert_eq!(ran.code, 77, "{ran:?}");
     assert!(ran.stderr.contains(&format!("task {other} belongs to user:sys")), "{ran:?}");
-    // The beginning of an id is enough, as for everybody.
+    // An ID prefix suffices, as for any caller.
     assert_eq!(taskd.run(DAEMON, &address, &["task", "cancel", &own[..8]]).code, 0);
-    // Of all that match, it cancels its own.
+    // A bulk cancellation affects only the caller's own tasks.
     let others = submit(DAEMON);
     let all = ["task", "cancel", "--state", "running,queued", "--yes", "-o", "json"];
     let ran = taskd.run(DAEMON, &address, &all);
@@ -158,7 +158,7 @@ async fn a_submitter_rules_over_its_own() {
     assert_eq!(ran.code, 77, "{ran:?}");
     assert!(ran.stderr.contains("user:daemon cannot run commands as sys"), "{ran:?}");
 
-    // Neither by a request that no command line sends.
+    // A handcrafted request that the command line never sends is denied too.
     let mut spec = TaskSpec::new("exec", br#"{"argv": ["id"], "user": "sys"}"#.to_vec());
     let placing = Placing { user: Some("games".to_owned()), ..Placing::default() };
     spec.rules = Some(Box::new(Rules { placing: Some(Box::new(placing)), ..Rules::default() }));
@@ -166,7 +166,7 @@ async fn a_submitter_rules_over_its_own() {
     let call = ApiRequest::Submit { via: Via::Client, tasks: vec![submission] };
     assert_eq!(refused(DAEMON, &address, vec![call]), ["Api.submit".to_owned()].into());
 
-    // What kept a task from starting is explained without quoting others' tasks.
+    // The explanation of a failed dependency does not quote other users' tasks.
     let ran = taskd.run(ROOT, &address, &["task", "submit", "--cwd", "/srv/customers/acme", "--", "true"]);
     let failed = ran.stdout.trim().to_owned();
     let ran = taskd.run(DAEMON, &address, &["task", "submit", "--after", &failed, "--", "true"]);

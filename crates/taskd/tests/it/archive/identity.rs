@@ -28,7 +28,7 @@ async fn a_leader_waits_for_its_volume_until_an_operator_accepts_the_loss() {
     let id = cluster.nodes[0].status().await.unwrap()["cluster"].as_str().unwrap().to_owned();
     let hint = format!("mount its volume, or run taskd archive adopt {id}");
 
-    // Without its marker, the node knows as little as a new one.
+    // Without its marker file, the node has no more information than a new one.
     cluster.nodes[0].stop().await;
     fs::remove_file(cluster.nodes[0].data_dir.join("archive-seen")).unwrap();
     fs::rename(&volume, &away).unwrap();

@@ -36,7 +36,7 @@ use super::responses::{status, vip_page};
 #[derive(Clone, Default)]
 pub(super) struct Fake {
     tasks: Arc<Mutex<BTreeMap<TaskId, TaskView>>>,
-    /// Configurations that were applied, the first one first.
+    /// The applied configurations, oldest first.
     texts: Arc<Mutex<Vec<String>>>,
 }
 
@@ -52,7 +52,7 @@ impl Fake {
     }
 }
 
-/// What the first word of a command makes of its task.
+/// Returns the outcome of a task, which the first argument of its command selects.
 fn outcome(argv: &[String]) -> (TaskState, Option<AttemptEnd>) {
     let number = || argv[1].parse().unwrap();
     match argv[0].as_str() {
@@ -237,7 +237,7 @@ impl Api for Fake {
     ) -> Result<OutputChunk, ApiError> {
         let task = self.find(&id)?;
         let payload: ExecPayload = serde_json::from_slice(&task.spec.payload).unwrap();
-        // In small pieces, so that more than one is needed.
+        // Small chunks force the client to make several requests.
         let all = format!("ran {}\n", payload.argv.join(" ")).into_bytes();
         let from = usize::try_from(offset).unwrap().min(all.len());
         let to = (from + 4.min(bytes_max as usize)).min(all.len());
@@ -540,7 +540,7 @@ impl Api for Fake {
     }
 }
 
-/// A configuration with this in it is one that nobody can read once it holds.
+/// A configuration that contains this marker becomes unreadable once it is applied.
 pub(crate) const UNREADABLE: &str = "# unreadable from now on";
 
 fn config_text(revision: u64, text: &str) -> ConfigText {

@@ -15,7 +15,7 @@ use self::api::Fake;
 pub(crate) use self::api::UNREADABLE;
 pub(crate) use crate::support::node::taskd;
 
-/// Exit code, stdout, stderr.
+/// Runs the binary, and returns its exit code, stdout and stderr.
 pub(crate) fn run(args: &[&str]) -> (i32, String, String) {
     let Output { status, stdout, stderr } = taskd(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &[&str]) -> (i32, String, String) {
     (status.code().expect("not ended by a signal"), stdout, stderr)
 }
 
-/// A fake node on loopback, which ends when dropped.
+/// A fake node on loopback, which stops when dropped.
 pub(crate) struct FakeNode {
     pub(crate) address: String,
     runtime: Option<tokio::runtime::Runtime>,
@@ -56,7 +56,7 @@ impl FakeNode {
         run(&[args, &["--addr", &self.address]].concat())
     }
 
-    /// Submits a command and returns its id.
+    /// Submits a command and returns its ID.
     pub(crate) fn submit(&self, command: &[&str]) -> String {
         let args = [&["task", "submit", "--addr", &self.address, "--"], command].concat();
         let (code, stdout, stderr) = run(&args);

@@ -1,4 +1,4 @@
-//! `taskd vip` and `taskd config` against a node that answers as it was told to.
+//! `taskd vip` and `taskd config` against a fake node with fixed responses.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ fn what_people_see_of_services() {
     assert_eq!(code, 2, "{error}");
 }
 
-/// Whether it was done is not known then; what to run tells it.
+/// The outcome is unknown, so the error names a command that shows it.
 #[test]
 fn an_order_whose_answer_is_lost() {
     let node = FakeNode::start();
@@ -67,7 +67,7 @@ fn an_order_whose_answer_is_lost() {
     }
 }
 
-/// The path of every key, `*` for names that people give and `[]` for lists.
+/// Returns the path of every key, with `*` for user-defined names and `[]` for lists.
 fn keys(value: &Value) -> BTreeSet<String> {
     let below = |name: String, value: &Value| -> Vec<String> {
         let deeper = keys(value).into_iter().map(|key| format!("{name}.{key}"));
@@ -86,7 +86,7 @@ fn keys(value: &Value) -> BTreeSet<String> {
     }
 }
 
-/// The keys that the help names are there, in every form.
+/// Every JSON output has the keys that the help documents.
 #[test]
 fn json_forms() {
     let node = FakeNode::start();
@@ -188,7 +188,7 @@ fn a_configuration_and_who_changed_it_meanwhile() {
     assert_eq!(code, 4);
 }
 
-/// Services go only when that is said, and what nobody can read is replaced only when that is said.
+/// Removing services and replacing an unreadable configuration each require an explicit option.
 #[test]
 fn what_an_apply_would_destroy_is_asked_for() {
     let node = FakeNode::start();
@@ -216,7 +216,7 @@ fn what_an_apply_would_destroy_is_asked_for() {
     std::fs::write(&path, format!("{UNREADABLE}\n{FILE}")).unwrap();
     assert_eq!(node.run(&["config", "apply", file]).0, 0);
     std::fs::write(&path, FILE).unwrap();
-    // 1 would be a difference.
+    // Exit code 1 would mean a difference.
     let (code, _, error) = node.run(&["config", "diff", file]);
     assert_eq!((code, error.contains("cannot be read")), (2, true), "{error}");
     let (code, _, error) = node.run(&["config", "apply", file]);
@@ -241,7 +241,7 @@ fn a_file_is_checked_without_any_node() {
     let (code, text, _) = run(&["config", "check", file]);
     assert_eq!((code, text), (0, format!("{file}: valid: 1 service, 1 address\n")));
 
-    // What the cluster would refuse, and what it would take with a remark.
+    // One configuration that the cluster would reject, and one that it would accept with a warning.
     std::fs::write(&path, format!("{FILE}takeover_grace = \"100ms\"\n")).unwrap();
     let (code, _, error) = run(&["config", "check", file]);
     assert_eq!(code, 2, "{error}");
@@ -260,7 +260,7 @@ fn a_file_is_checked_without_any_node() {
     )
     .unwrap();
     for command in ["check", "diff", "apply"] {
-        // Nobody listens there: a file with mistakes is not worth a question.
+        // Nothing listens at this address, because an invalid file is rejected before any request.
         let (code, _, error) = run(&["config", command, file, "--addr", "127.0.0.1:1"]);
         assert_eq!(code, 2, "{error}");
         for text in ["is invalid:", "line 2: service.iscsi.vips[0].address", "line 3: service.iscsi.failbac"]

@@ -60,7 +60,7 @@ fn everything_that_grants_access_is_checked() {
     let sound = finds(&[], doctor);
     assert!(!sound.report["unchecked"].to_string().contains("permissions"), "{sound:?}");
 
-    // Faults with different findings are planted together, to save runs.
+    // Faults with different findings are injected together, to save runs.
     let rounds: [&[(&Path, u32, &str)]; 3] = [
         &[
             (&file, 0o666, "file-writable"),

@@ -1,4 +1,4 @@
-//! A cluster as the documents say, which is sound, and then is not.
+//! A cluster that is set up as documented has no findings until faults are injected.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +10,7 @@ use harness::{Ensemble, Zoo, until};
 use super::{Machine, finds, on_disk};
 use crate::support::{Cluster, SOON};
 
-/// Servers as `docs/guides/install.md` has them, with their data on a disk.
+/// Servers that are configured as in `docs/guides/install.md`, with their data on a disk.
 const ZOO: Zoo = Zoo {
     tick: Duration::from_secs(2),
     address: std::net::Ipv4Addr::LOCALHOST,
@@ -79,7 +79,7 @@ async fn a_sound_cluster_has_no_findings_and_each_fault_has_one() {
             sound.report
         );
     }
-    // Somebody who may only look, and has no configuration.
+    // Run as a read-only user without a configuration file.
     let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
     finds(&[], || machine.doctor_by(&nobody, &["--addr", &node.address]));
 

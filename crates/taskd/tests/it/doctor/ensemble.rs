@@ -1,4 +1,4 @@
-//! An ensemble as it is without reading the documents: Java's and ZooKeeper's defaults, two servers, data in memory.
+//! A naively configured ensemble: Java's and ZooKeeper's defaults, two servers, data in memory.
 
 use std::time::Duration;
 

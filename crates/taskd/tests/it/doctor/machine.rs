@@ -1,4 +1,4 @@
-//! A machine on which no node runs yet: the last look before the first start, and what an installation says.
+//! A machine on which no node runs yet: the check before the first start, and the output during installation.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,11 +11,11 @@ use harness::Disk;
 use super::{Machine, finds, on_disk};
 use crate::support::node::TASKD;
 
-/// A unit as people write it without the delivered one.
+/// A typical custom systemd unit, written without the packaged one.
 const UNIT: &str =
     "[Service]\nExecStart=/usr/bin/taskd serve --config /etc/taskd/taskd.toml --on-stop leave\n";
 
-/// A configuration file, with these lines besides what every node needs.
+/// Writes a configuration file with the required settings and the lines `more`.
 fn config(dir: &Path, data: &Path, more: &str) -> String {
     let file = dir.join("taskd.toml");
     let text = format!(
@@ -41,7 +41,7 @@ fn what_is_wrong_with_a_machine_is_found_before_the_first_start() {
     finds(&[("vip-interface-missing", "vip.interfaces.storage")], doctor(interface));
     finds(&[("config-invalid", "taskd config check")], doctor("[tasks]\nkill_grace = \"1h\"\n"));
 
-    // A program that was replaced has lost what setcap gave it.
+    // A replaced binary has lost the capabilities that `setcap` gave it.
     let program = disk.path().join("taskd");
     fs::copy(TASKD, &program).unwrap();
     let capable = config(disk.path(), &data, "[vip]\nbackend = \"netlink\"\n");
@@ -97,7 +97,7 @@ fn a_certificate_that_others_refuse_or_soon_will_is_found() {
     finds(&[("certificate-expires", "taskd cert node n1")], doctor(&of(&ca, &node("n1"), 340), 0o600));
     finds(&[("certificate-expired", "taskd cert node n1")], doctor(&of(&ca, &node("n1"), 366), 0o600));
 
-    // With these, the node would not start.
+    // The node would not start with these bundles.
     let strangers = of(&other, &node("n1"), 0);
     let parts = |text: &str| text.split_inclusive("-----END").map(str::to_owned).collect::<Vec<_>>();
     let with_part = |at: usize| {
@@ -117,7 +117,7 @@ fn a_certificate_that_others_refuse_or_soon_will_is_found() {
         assert!(problem.contains("tls.cert") && problem.contains(says), "{problem}");
     }
 
-    // Others may not read the key, which is no fault.
+    // Other users cannot read the key, which is not a finding.
     fs::set_permissions(disk.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let closed = config(disk.path(), &data, &format!("[tls]\ncert = {bundle:?}\n"));
     let nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
@@ -154,7 +154,7 @@ fn a_disk_that_is_small_slow_or_in_memory_is_found() {
     finds(&[("disk-slow", "node.data_dir")], || machine_only(&machine, &delay, &slow));
 }
 
-/// Looks at the machine alone, as an installation does, whose success depends on nothing that is found.
+/// Checks only the machine, as the installation does. The exit code is 0 regardless of the findings.
 fn machine_only(machine: &Machine, by: &[&str], config: &str) -> super::Diagnosis {
     let found = machine.doctor_by(by, &["--machine", "--config", config]);
     assert_eq!(found.code, 0);

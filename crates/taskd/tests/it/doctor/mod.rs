@@ -1,14 +1,14 @@
-//! `taskd doctor` finds what is planted, each with its remedy, and nothing on a sound cluster.
+//! `taskd doctor` finds each injected fault and gives a hint, and finds nothing on a healthy cluster.
 //!
-//! | module | plants |
+//! | Module | Faults |
 //! |---|---|
-//! | `cluster` | nothing first, and then one fault after the other in a cluster of three nodes and three ZooKeeper servers |
-//! | `ensemble` | an ensemble that is set up badly |
-//! | `nodes` | nodes that do not agree: releases, clocks, time zones, copied machines |
+//! | `cluster` | none at first, and then one at a time in a cluster of three nodes and three ZooKeeper servers |
+//! | `ensemble` | a misconfigured ensemble |
+//! | `nodes` | differences between nodes: releases, clocks, time zones, cloned machines |
 //! | `access` | wrong owners, modes and task users on a machine that is installed like the package |
 //! | `running` | edits to the files of a running node |
 //! | `secure_port` | stopped, untrusted and misconfigured servers behind `coordination.tls` |
-//! | `machine` | wrong files, disks, rights and units on a machine without a node |
+//! | `machine` | wrong files, disks, permissions and units on a machine without a node |
 
 mod access;
 mod cluster;
@@ -29,20 +29,20 @@ use tempfile::TempDir;
 
 use crate::support::node::taskd;
 
-/// Enough for a disk that others keep busy to have a quiet moment.
+/// The time within which a disk that other tests keep busy should be idle at least once.
 const QUIET: Duration = Duration::from_secs(60);
 
-/// A machine as the doctor sees it: this one, except for what belongs to its administrator.
+/// The machine that the doctor examines: this one, with its administrator's directories replaced.
 struct Machine {
     /// Directories that replace those of the same path.
     files: TempDir,
 }
 
-/// What an administrator may have set up here already, and must not change a test's result.
+/// Directories that an administrator may have set up on this machine, and that must not affect a test.
 const REPLACED: [&str; 4] =
     ["/etc/taskd", "/etc/systemd/system", "/usr/lib/systemd/system", "/var/lib/dpkg/info"];
 
-/// Replaces the directories in a mount namespace of its own. An empty /run says that this is a container, whose clock is not its own.
+/// Replaces the directories in a new mount namespace. `/run/.containerenv` marks a container, which does not control its clock.
 const ENTER: &str = r#"set -e
 mount -t tmpfs none /run
 : > /run/.containerenv
@@ -55,7 +55,7 @@ cd /
 exec "$@""#;
 
 impl Machine {
-    /// A machine on which nobody has set up anything. None where there are no mount namespaces: only root has them.
+    /// Creates an unconfigured machine. Returns `None` if mount namespaces are unavailable; they require root.
     fn new() -> Option<Self> {
         let can = |command: &mut Command| harness::process::succeeds(command);
         if !geteuid().is_root() || !can(Command::new("unshare").args(["--mount", "true"])) {
@@ -81,12 +81,12 @@ impl Machine {
         fs::write(own, text).unwrap();
     }
 
-    /// Runs `taskd doctor ARGS… -o json` there.
+    /// Runs `taskd doctor ARGS… -o json` on the machine.
     fn doctor(&self, args: &[&str]) -> Diagnosis {
         self.doctor_by(&[], args)
     }
 
-    /// The same, run by another program, such as `setpriv` with its arguments.
+    /// Like `doctor`, through a wrapper command such as `setpriv` with its arguments.
     fn doctor_by(&self, by: &[&str], args: &[&str]) -> Diagnosis {
         let doctor = taskd(&[&["doctor", "-o", "json"], args].concat());
         let mut command = Command::new("unshare");
@@ -100,7 +100,7 @@ impl Machine {
     }
 }
 
-/// What the doctor said.
+/// The doctor's report and exit code.
 #[derive(Debug)]
 struct Diagnosis {
     report: Value,
@@ -108,13 +108,13 @@ struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Names of all findings, the gravest first.
+    /// Returns the IDs of all findings, most severe first.
     fn ids(&self) -> Vec<&str> {
         let findings = self.report["findings"].as_array().unwrap();
         findings.iter().map(|finding| finding["id"].as_str().unwrap()).collect()
     }
 
-    /// Checks that a finding is there, and that its remedy says `remedy`.
+    /// Checks that a finding exists, and that its hint contains `remedy`.
     fn has(&self, id: &str, remedy: &str) {
         let mut findings = self.report["findings"].as_array().unwrap().iter();
         let found = findings.find(|finding| finding["id"] == id);
@@ -127,7 +127,7 @@ impl Diagnosis {
         );
     }
 
-    /// Checks that exactly these are found, with these remedies.
+    /// Checks that exactly these findings exist, with these hints.
     fn is(&self, expected: &[(&str, &str)]) {
         expected.iter().for_each(|(id, remedy)| self.has(id, remedy));
         let (mut found, mut wanted) = (self.ids(), expected.iter().map(|(id, _)| *id).collect::<Vec<_>>());
@@ -137,7 +137,7 @@ impl Diagnosis {
     }
 }
 
-/// Asks again and again until there is nothing but `expected`: other tests make the disk slow for a while.
+/// Checks that the findings are `expected`. Retries after an unexpected `disk-slow`, because other tests can slow the disk.
 fn finds(expected: &[(&str, &str)], ask: impl Fn() -> Diagnosis) -> Diagnosis {
     let deadline = std::time::Instant::now() + QUIET;
     loop {
@@ -151,7 +151,7 @@ fn finds(expected: &[(&str, &str)], ask: impl Fn() -> Diagnosis) -> Diagnosis {
     }
 }
 
-/// A directory on a disk: that for temporary files may be in memory.
+/// Creates a directory on a disk. The default temporary directory may be in memory.
 fn on_disk() -> TempDir {
     tempfile::tempdir_in(Path::new(env!("CARGO_TARGET_TMPDIR"))).unwrap()
 }

@@ -1,4 +1,4 @@
-//! Nodes that do not agree with each other.
+//! Differences between nodes.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use super::{Machine, finds, on_disk};
 use crate::released::release::Release;
 use crate::support::{Cluster, SOON};
 
-/// Starts a node as if its machine had booted at another time, as a copy of this one would have.
+/// Starts a node with another boot ID, as a clone of this machine would have.
 const OTHER_BOOT: &str = r#"mount --bind "$BOOT" /proc/sys/kernel/random/boot_id && exec "$@""#;
 
 #[tokio::test]
@@ -21,7 +21,7 @@ async fn differences_between_nodes_are_found() {
         config.data_dir = disk.path().join(&config.id);
         config.set("node.data_dir", &format!("{:?}", config.data_dir.clone()));
     });
-    // The oldest release founds the cluster.
+    // The oldest release creates the cluster.
     let old = cluster.node_mut("n1");
     old.program = Release::all().remove(0).program();
     old.spawn();

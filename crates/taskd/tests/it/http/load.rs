@@ -61,7 +61,7 @@ async fn twenty_worst_case_bodies_leave_the_epoch_unchanged_and_the_node_under_4
     let before = cluster.leader(node).await;
 
     let cases = worst_cases();
-    // Fewer of those that take seconds to parse in a debug build.
+    // Send fewer of the bodies that take seconds to parse in a debug build.
     let twenty = cases.iter().zip([6, 2, 2, 6, 4]).flat_map(|(case, count)| std::iter::repeat_n(case, count));
     let requests = twenty.map(async |(body, status, says)| {
         // A slow machine runs out of time for some; each is repeated until the node has parsed it.

@@ -154,7 +154,7 @@ async fn a_delegate_starts_inspects_and_resumes_its_job_and_can_do_nothing_else(
     let audit = cluster.cli(&["audit", "--who", "token:ada", "--limit", "500"]).await.stdout;
     assert!(audit.contains("(job backup)") && !audit.contains("s3cret"), "{audit}");
 
-    // Access to the runs ends with the grant for their job.
+    // Access to the runs is revoked with the grant for their job.
     std::fs::write(&access, rules.replace("backup", "wipe")).unwrap();
     cluster.nodes[0].signal(nix::sys::signal::Signal::SIGHUP);
     until("the grant changes", SOON, async || (ada.get("/v1/me").await["run"][0] == "wipe").then_some(()))

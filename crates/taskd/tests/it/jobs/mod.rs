@@ -13,7 +13,7 @@ mod teams;
 mod workflows;
 mod workspaces;
 
-/// Returns the words of the table row whose first cell is `name`.
+/// Returns the cells of the table row whose first cell is `name`, split at white space.
 fn row<'a>(table: &'a str, name: &str) -> Vec<&'a str> {
     let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.find(|words| words.first() == Some(&name)).unwrap_or_else(|| panic!("no row for {name}:\n{table}"))

@@ -23,7 +23,7 @@ impl Worker<'_> {
         self.caller.post(&format!("/v1/workers/{:032x}/sync", 1), request, 200).await
     }
 
-    /// Returns the next start. The leader repeats it until its end is reported.
+    /// Returns the next start. The leader repeats it until its outcome is reported.
     async fn next(&mut self) -> Value {
         for _ in 0..60 {
             if let Some(start) = self.sync(&[]).await["starts"].get(0) {

@@ -17,10 +17,10 @@ const DASHBOARD: &str = "etc/grafana/taskd.json";
 const DOCS: &str = "docs/reference/metrics.md";
 const RUNBOOKS: &str = "docs/guides/monitoring.md";
 
-/// Start of every metric's name.
+/// The prefix of every metric's name.
 const PREFIX: &str = "taskd_";
 
-/// A service with an address that is reserved for documentation. The node makes a dry run.
+/// A service with an address that is reserved for documentation. The node uses the dry-run backend.
 const VIPS: &str = "[service.iscsi]\nvips = [{ address = \"192.0.2.241/24\", interface = \"lo\" }]\n";
 
 #[tokio::test]
@@ -84,13 +84,13 @@ fn exported(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
 }
 
-/// Returns all words of a text that look like the name of a metric.
+/// Returns all tokens of a text that look like the name of a metric.
 fn named(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with(PREFIX)).collect()
 }
 
-/// Names what the files call a metric, and no node exports.
+/// Lists the metrics that the files name but no node exports.
 fn unknown(text: &str, files: &[(&str, &str)]) -> Vec<String> {
     let mut known = BTreeSet::new();
     for (name, kind) in exported(text) {

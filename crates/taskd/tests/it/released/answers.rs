@@ -1,4 +1,4 @@
-//! What the commands of a session did: the exit code, and every field of the JSON that was printed, with its types.
+//! The results of a session's commands: the exit code, and every field of the printed JSON with its types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,7 +48,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// How often a field had a type: in every recording, or only in some, since it depends on the moment.
+/// Whether a field had a type in every recording, or only in some because it depends on timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
     Always,
@@ -58,13 +58,13 @@ pub(crate) enum Seen {
 /// Fields by their path, such as `tasks[].spec.name`, each with its types.
 pub(crate) type Fields = BTreeMap<String, BTreeMap<Kind, Seen>>;
 
-/// What one command did.
+/// The result of one command.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) command: String,
     pub(crate) code: i32,
     pub(crate) fields: Fields,
-    /// For whoever looks into a failure; not recorded.
+    /// The output is only for diagnosing failures, and is not recorded.
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
@@ -84,10 +84,10 @@ pub(crate) fn collect(value: &Value, path: &str, fields: &mut Fields) {
     }
 }
 
-/// Makes one answer of those to the same command in several sessions.
+/// Merges the results of the same command from several sessions.
 ///
 /// # Panics
-/// Their exit codes differ: such a command does not belong into a session.
+/// The exit codes differ. Such a command does not belong in a session.
 pub(crate) fn merge(answers: &[Answer]) -> Answer {
     let mut merged = answers[0].clone();
     for answer in answers {
@@ -106,7 +106,7 @@ pub(crate) fn merge(answers: &[Answer]) -> Answer {
     merged
 }
 
-/// Writes answers down: a line for each command, and indented below it the exit code and a line for each field.
+/// Formats results: a line for each command, followed by indented lines for the exit code and for each field.
 pub(crate) fn render(answers: &[Answer]) -> String {
     let mut text = String::new();
     for Answer { command, code, fields, .. } in answers {
@@ -122,7 +122,7 @@ pub(crate) fn render(answers: &[Answer]) -> String {
     text
 }
 
-/// Reads what [`render`] wrote.
+/// Parses the output of [`render`].
 pub(crate) fn parse(text: &str) -> Vec<Answer> {
     let mut answers: Vec<Answer> = Vec::new();
     for line in text.lines() {
@@ -153,10 +153,10 @@ pub(crate) fn parse(text: &str) -> Vec<Answer> {
     answers
 }
 
-/// Which types the fields of a release have had anywhere, by their last two names.
+/// The types that each field had anywhere in a release's output, by the last two components of its path.
 ///
-/// The JSON of a task is part of many answers, and its values differ with the moment: how an attempt ended is a word or an
-/// object, wherever it stands.
+/// The JSON of a task is part of many results, and its values depend on timing: for example, an attempt's outcome is a string or
+/// an object, wherever it appears.
 #[derive(Debug)]
 pub(crate) struct Types(BTreeMap<String, BTreeSet<Kind>>);
 
@@ -170,7 +170,7 @@ impl Types {
     }
 
     fn known(&self, path: &str, own: &BTreeSet<Kind>) -> BTreeSet<Kind> {
-        // The outermost names are those of a command: `tasks` is a list here, and numbers there.
+        // Top-level names are specific to a command: `tasks` is a list in one, and counts in another.
         let elsewhere = self.0.get(&last_two(path)).filter(|_| path.contains('.'));
         own.iter().chain(elsewhere.into_iter().flatten()).copied().collect()
     }
@@ -182,7 +182,7 @@ fn last_two(path: &str) -> String {
     names.join(".")
 }
 
-/// What a script that was written for the answer `was` would miss in `now`, a sentence each.
+/// Describes each incompatibility of `now` for a script that was written for the result `was`.
 pub(crate) fn missed(was: &Answer, now: &Answer, types: &Types) -> Vec<String> {
     let command = &was.command;
     if was.code != now.code {
@@ -194,7 +194,7 @@ pub(crate) fn missed(was: &Answer, now: &Answer, types: &Types) -> Vec<String> {
     for (path, seen) in &was.fields {
         let own: BTreeSet<Kind> = seen.keys().copied().collect();
         let Some(kinds) = now.fields.get(path) else {
-            // Of fields that are gone together, the outermost says it.
+            // If nested fields are removed together, report only the outermost.
             let within = path.rsplit_once('.').is_some_and(|(outer, _)| {
                 let outer = outer.trim_end_matches("[]");
                 was.fields.contains_key(outer) && !now.fields.contains_key(outer)
@@ -211,7 +211,7 @@ pub(crate) fn missed(was: &Answer, now: &Answer, types: &Types) -> Vec<String> {
         let known = types.known(path, &own);
         let is_set = |kinds: &BTreeSet<Kind>| kinds.iter().any(|kind| *kind != Kind::Null);
         let was_set = seen.iter().any(|(kind, seen)| *kind != Kind::Null && *seen == Seen::Always);
-        // Of a field that was never set, nobody could rely on more than its being there.
+        // If a field was always null, a script can rely only on its presence.
         if is_set(&known) && (!kinds.is_subset(&known) || (was_set && !is_set(&kinds))) {
             let (was, now) = (list(&known), list(&kinds));
             sentences.push(format!(

@@ -16,7 +16,7 @@ fn keys(config: &Table) -> Vec<(String, &Value)> {
     keys.collect()
 }
 
-/// The value as the environment gives it.
+/// Formats a value for an environment variable.
 fn in_environment(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -24,7 +24,7 @@ fn in_environment(value: &Value) -> String {
     }
 }
 
-/// What a node would not take as its user meant it, a sentence each.
+/// Describes each key that a node rejects or interprets differently.
 fn refused(config: &Table, from: &str, command: &mut std::process::Command) -> Vec<String> {
     let done = command.output().unwrap();
     let (stdout, stderr) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8_lossy(&done.stderr));
@@ -64,7 +64,7 @@ fn no_configuration_key_is_gone() {
     }
 }
 
-/// The file with every key would prove less than it says if the release had others.
+/// The file must really contain every key of the release, or the other tests would be incomplete.
 #[test]
 fn every_key_of_the_released_template_is_tried() {
     for release in Release::all() {
@@ -77,7 +77,7 @@ fn every_key_of_the_released_template_is_tried() {
             if let Some(name) = line.strip_prefix('[') {
                 section = name.trim_end_matches(']');
             }
-            // A key without a default is commented out, and is no sentence.
+            // A key without a default is commented out. Unlike prose, it contains no space.
             let key = line.trim_start_matches('#').split_once(" = ").map(|(key, _)| key);
             if let Some(key) = key.filter(|key| !key.contains(' ')) {
                 documented.insert(format!("{section}.{key}"));

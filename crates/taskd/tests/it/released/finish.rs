@@ -1,4 +1,4 @@
-//! Three nodes of a release are upgraded one by one, and can go back until the upgrade is finished.
+//! Three nodes of a release are upgraded one by one, and can be rolled back until the upgrade is finished.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::release::Release;
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, free_addresses, run_at};
 
-/// Stops a node and starts it with another program.
+/// Stops a node and starts it with another binary.
 async fn replace(cluster: &mut Cluster, node: &str, program: &Path) {
     let node = cluster.node_mut(node);
     assert!(node.stop().await.0.success());
@@ -71,7 +71,7 @@ async fn upgrade_and_finish(release: &Release) {
         run_at(&cluster.node("n3").address, &worker_task).await.refused(1, &["the request was not sent"]);
     }
 
-    // One goes back, and comes again. While the last one is away, it is not forgotten.
+    // One node is rolled back and upgraded again. The last one still counts while it is offline.
     replace(&mut cluster, "n2", &old).await;
     replace(&mut cluster, "n2", new).await;
     let view = cluster.task(&running).await;
@@ -101,7 +101,7 @@ async fn upgrade_and_finish(release: &Release) {
     );
     assert!(!notes(&cluster).await.contains(now), "nothing is left to do");
 
-    // The way back is closed, with words; and what was there is there.
+    // A rollback is now rejected with an explanation, and the data are intact.
     let node = cluster.node_mut("n3");
     node.stop().await;
     node.program = old;

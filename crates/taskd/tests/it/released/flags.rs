@@ -7,23 +7,23 @@ use super::release::Release;
 use crate::support::node::TASKD;
 use crate::support::run_release;
 
-/// What a flag is, beside its name: `VALUE` if it takes one, `-o`, `value=json`, `default=table`, `env=TASKD_ADDR`.
+/// The properties of a flag: `VALUE` if it takes one, `-o`, `value=json`, `default=table`, `env=TASKD_ADDR`.
 type Facts = BTreeSet<String>;
 
-/// Recorded by mistake: single words that line wrapping cut off a description such as `[default: X, or Y]`.
+/// Recorded by mistake: fragments that line wrapping cut off a description such as `[default: X, or Y]`.
 const NOT_DEFAULTS: [&str; 2] = ["default=or", "default=no"];
 
 /// Flags by their command, such as `task submit`.
 pub(crate) type Commands = BTreeMap<String, BTreeMap<String, Facts>>;
 
-/// Asks a program for all it has.
+/// Collects all commands and flags from a binary's help.
 pub(crate) async fn walk(program: &Path) -> Commands {
     let mut commands = Commands::new();
     let mut open = vec![String::new()];
     while let Some(command) = open.pop() {
         let help = help(program, &command).await;
         for line in section(&help, "Commands:") {
-            // What is indented further goes on with a description.
+            // Lines that are indented further continue a description.
             let name = line.strip_prefix("  ").filter(|name| !name.starts_with(' '));
             if let Some(name) = name.and_then(|name| name.split(' ').next()).filter(|name| *name != "help") {
                 open.push(format!("{command} {name}").trim().to_owned());
@@ -77,7 +77,7 @@ fn flags<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, Facts> {
         {
             let Some((_, after)) = line.split_once(before) else { continue };
             let values = after.split(']').next().unwrap();
-            // A default in words is a description.
+            // A default that contains spaces is a description, not a value.
             let values = values.split(", ").filter(|value| !value.contains(' '));
             facts.extend(values.map(|value| format!("{fact}={}", value.trim_end_matches('='))));
         }
@@ -114,21 +114,21 @@ fn parse(text: &str) -> Commands {
     commands
 }
 
-/// Whether the program still takes what its help no longer lists, as an alias.
+/// Returns true if the binary still accepts, as an alias, an argument that its help no longer lists.
 async fn takes(program: &Path, command: &str, more: &[&str]) -> bool {
     let args: Vec<_> = command.split_whitespace().chain(more.iter().copied()).chain(["--help"]).collect();
     let ran = run_release(program, &args).await;
     !ran.stderr.contains("unexpected argument") && !ran.stderr.contains("unrecognized subcommand")
 }
 
-/// What a script may have used and would miss, a sentence each.
+/// Describes each incompatibility with the commands and flags in `was`.
 async fn missed(was: &Commands, program: &Path) -> Vec<String> {
     let now = walk(program).await;
     let mut missed = Vec::new();
     for (command, flags) in was {
         let Some(known) = now.get(command) else {
             let outer = command.rsplit_once(' ').map_or("", |(outer, _)| outer);
-            // Of commands that are gone together, the outermost says it.
+            // If nested commands are removed together, report only the outermost.
             if now.contains_key(outer) && !takes(program, command, &[]).await {
                 missed.push(format!("the command \"{command}\" is gone; keep it as an alias"));
             }

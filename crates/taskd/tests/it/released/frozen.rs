@@ -27,7 +27,7 @@ const FROZEN_AFTER: Duration = Duration::from_secs(3);
 struct Worker {
     address: String,
     seq: u64,
-    /// The ends that no leader has acknowledged.
+    /// The outcomes that no leader has acknowledged.
     ends: Vec<Value>,
     failing: BTreeSet<String>,
     /// The tasks whose success was acknowledged.

@@ -1,4 +1,4 @@
-//! Programs written against the HTTP API of a release keep working.
+//! Clients written against the HTTP API of a release keep working.
 //!
 //! The released OpenAPI document is compared with the current one, which a test of the crate `web` keeps equal to the code.
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::release::Release;
 
-/// Keys that only explain.
+/// Keys that contain only documentation.
 const PROSE: [&str; 6] = ["description", "summary", "example", "examples", "title", "tags"];
 
 struct Comparison<'a> {

@@ -8,7 +8,7 @@ use super::release::Release;
 use crate::support::node::{Node, TASKD};
 use crate::support::{Cluster, SOON, run_release};
 
-/// Runs a command of either command line against one node; returns what it printed.
+/// Runs a command of either binary against one node, and returns its output.
 async fn ask(program: &Path, address: &str, args: &[&str]) -> String {
     let ran = run_release(program, &[&args[..2], &["--addr", address], &args[2..]].concat()).await;
     assert_eq!(ran.code, 0, "{} at {address}: {ran:?}", program.display());
@@ -34,7 +34,7 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
     for (node, program) in cluster.nodes.iter_mut().zip(&programs) {
         node.program = program.clone();
     }
-    // A node of the oldest release founds the cluster, as whoever mixes them is told to.
+    // A node of the oldest release creates the cluster, as the documentation requires for mixed clusters.
     let released = cluster.nodes.iter_mut().filter(|node| node.program != Path::new(TASKD));
     let founders = released.map(Node::spawn).count();
     cluster.healthy(founders).await;
@@ -46,7 +46,7 @@ async fn one_cluster(release: &Release, programs: [PathBuf; 3]) {
     for leader in [0, 2, 1] {
         let next = &cluster.nodes[leader];
         if cluster.leader(next).await.0 != next.id {
-            // Through the node that leads least, so that the order crosses releases.
+            // Use the node that leads last, so that the request crosses releases.
             ask(&programs[leader], &cluster.nodes[1].address, &["cluster", "handover", "--to", &next.id])
                 .await;
         }

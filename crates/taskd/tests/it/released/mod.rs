@@ -1,25 +1,25 @@
-//! The two promises to everybody who uses a release, kept by running what `tests/released/` has of it: (1) what was written
-//! for it keeps working, and (2) what was stored with it opens whole.
+//! Tests the two compatibility guarantees against the artifacts in `tests/released/`: (1) code and configuration written for a
+//! release keep working, and (2) data stored by a release remain fully readable.
 //!
-//! | module | proves |
+//! | Module | Subject |
 //! |---|---|
-//! | `stored` | a data directory and a snapshot open, and everything in them is as it was |
+//! | `stored` | a data directory and a snapshot open, with unchanged contents |
 //! | `archive` | archived tasks and their output are readable, also after a rollback |
 //! | `workspace` | a waiting run continues with its files |
-//! | `flags` | every command and flag is there, and means the same |
+//! | `flags` | every command and flag exists and has the same meaning |
 //! | `configuration` | every key is accepted, from a file and from the environment |
-//! | `http` | every route, parameter, status and JSON field of the HTTP API is there, and no request needs more |
+//! | `http` | every route, parameter, status and JSON field of the HTTP API exists, and no request requires more |
 //! | `metrics` | every metric is exported, with its type and labels |
 //! | `session` | a long script gets the same exit codes and JSON fields, also across releases |
-//! | `mixed` | nodes of both releases are one cluster, whoever leads |
-//! | `upgrade` | a cluster goes to this state and back under load, and loses, doubles and skips nothing |
-//! | `finish` | an upgrade is finished when every node can, and only then is the way back closed |
+//! | `mixed` | nodes of both releases form one cluster, under any leader |
+//! | `upgrade` | a cluster is upgraded and rolled back under load, and loses, duplicates and skips nothing |
+//! | `finish` | an upgrade is finished when every node supports it, and only then is a rollback rejected |
 //! | `frozen` | a cluster whose full log froze release 0.3.0 recovers when it is upgraded |
-//! | `record` | nothing: it writes down what a release does, for the tests above |
+//! | `record` | not a test: it records a release's behavior for the tests above |
 //!
-//! `TASKD_UPGRADE_FULL=1`: the upgrade takes 1,000 tasks instead of 100.
+//! With `TASKD_UPGRADE_FULL=1`, the upgrade uses 1,000 tasks instead of 100.
 
-/// Has a node carry its name as a label, which nodes of release 0.1.0 do not do by themselves.
+/// Gives a node its name as a label, which release 0.1.0 does not do automatically.
 fn named(config: &mut crate::support::NodeConfig) {
     config.set("node.labels", &format!("{{ node = {:?} }}", config.id.clone()));
 }

@@ -1,4 +1,4 @@
-//! Writes down what a release does. `tests/released/README.md` says when.
+//! Records the behavior of a release. `tests/released/README.md` describes when to run it.
 
 use std::fs;
 
@@ -7,10 +7,10 @@ use super::session::play;
 use super::stored::{Seen, Stored, outputs};
 use super::{answers, archive, flags, metrics};
 
-/// The release whose folder is written.
+/// The environment variable that names the release to record.
 const RECORD: &str = "TASKD_RECORD";
 
-/// Sessions that are compared: what depends on the moment differs in one of them.
+/// Number of sessions that are compared, so that timing-dependent fields differ in at least one.
 const SESSIONS: usize = 6;
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! One release: its folder below `tests/released/`, its program, and the promises to its users.
+//! One release: its directory in `tests/released/`, its binary, and its compatibility guarantees.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader};
@@ -9,16 +9,15 @@ use lzma_rust2::LzmaReader;
 
 use crate::support::node::{TASKD, taskd};
 
-/// One release.
 #[derive(Debug)]
 pub(crate) struct Release {
-    /// The folder's name: the format version that was released.
+    /// The directory's name: the format version that was released.
     name: String,
     dir: PathBuf,
 }
 
 impl Release {
-    /// Every release that has a folder, the oldest first.
+    /// Returns every release that has a directory, oldest first.
     pub(crate) fn all() -> Vec<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
         let entries = fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().path());
@@ -82,7 +81,7 @@ impl Release {
         file
     }
 
-    /// The released program, for x86-64 Linux. Unpacked once, into cargo's folder for tests.
+    /// Returns the released binary for x86-64 Linux. It is unpacked once, into cargo's temporary directory for tests.
     pub(crate) fn program(&self) -> PathBuf {
         let packed = self.path("taskd.lzma");
         let bytes = fs::metadata(&packed).unwrap().len();
@@ -90,7 +89,7 @@ impl Release {
         if program.exists() {
             return program;
         }
-        // Tests are processes side by side: one unpacks, the others wait for it.
+        // Tests run as concurrent processes: one unpacks the binary, and the others wait.
         let lock = File::create(program.with_extension("lock")).unwrap();
         lock.lock().unwrap();
         if !program.exists() {
@@ -106,12 +105,12 @@ impl Release {
         program
     }
 
-    /// Fails with each sentence in `broken`, as a breach of the first promise.
+    /// Fails with each message in `broken`, as a violation of the first guarantee.
     pub(crate) fn keeps_working(&self, broken: &[String]) {
         self.promise("promise 1 (what was written for release", "keeps working)", broken);
     }
 
-    /// Fails with each sentence in `broken`, as a breach of the second promise.
+    /// Fails with each message in `broken`, as a violation of the second guarantee.
     pub(crate) fn opens_whole(&self, broken: &[String]) {
         self.promise("promise 2 (what was stored with release", "opens whole)", broken);
     }

@@ -1,4 +1,4 @@
-//! A long script, written for a release: it has to get the same answers from any pair of command line and cluster.
+//! A long script that was written for a release must get the same results from any combination of command line and cluster.
 
 use std::fs;
 use std::path::Path;
@@ -15,10 +15,10 @@ use super::stored;
 use crate::failsafe::reports;
 use crate::support::node::TASKD;
 
-/// Several times what a session takes on a busy machine; below the test runner's own limit.
+/// Several times the duration of a session on a busy machine, but below the test runner's own limit.
 const SESSION_MAX: Duration = Duration::from_secs(200);
 
-/// What every command finds.
+/// Shell definitions that are available to every command.
 const PRELUDE: &str = r#"
 eventually() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; return 1; }
 "#;
@@ -27,7 +27,7 @@ eventually() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; return 1
 pub(crate) async fn play(release: &Release, program: &Path, daemon: &Path) -> Vec<Answer> {
     let cluster = stored::restore(release, daemon, 2).await;
     if release.is_fourth_or_later(daemon) {
-        // The script expects a running cluster, but a restored one first lets the old nodes give up their virtual IPs.
+        // The script expects a running cluster, but a restored one first waits for the old nodes to release their virtual IPs.
         reports(&cluster, json!({ "roster": ["n1", "n2"], "pending": [] })).await;
     }
     let dir = cluster.dir.path().join("session");
@@ -72,7 +72,7 @@ pub(crate) async fn play(release: &Release, program: &Path, daemon: &Path) -> Ve
     commands.iter().enumerate().map(answer).collect()
 }
 
-/// The fields of what a command printed, if that is JSON, or a configuration.
+/// Returns the fields of a command's output, if that is JSON or a configuration.
 fn fields(command: &str, stdout: &str) -> Fields {
     let mut fields = Fields::new();
     if command.ends_with("--print-config") {

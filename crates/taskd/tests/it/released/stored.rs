@@ -1,8 +1,8 @@
-//! What users have stored: a node's data directory, and a snapshot of its cluster.
+//! Data stored by a release: a node's data directory, and a snapshot of its cluster.
 //!
-//! Time passes between a release and its tests. Finished tasks and their output would be forgotten by now, so the node
-//! first starts with retentions of a century, for everything to be compared; then it starts as its user started it. What
-//! only time may change, such as a schedule's next tick, is not compared.
+//! Time passes between a release and its tests, so finished tasks and their output would have been purged by now. The node
+//! therefore first starts with a retention of a century, to compare everything, and then with its original settings. Values that
+//! change only with time, such as a schedule's next tick, are not compared.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,7 @@ use super::release::Release;
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, free_addresses, run_release};
 
-/// Longer than any release is tested.
+/// A retention that exceeds the time for which any release is tested.
 const CENTURY: &str = "100years";
 
 /// Returns the release's configuration keys that delete data by age.
@@ -38,9 +38,9 @@ fn retention_keys(release: &Release) -> impl Iterator<Item = &'static str> {
 /// A list that `-o json` prints, and how its entries are compared.
 struct View {
     command: &'static [&'static str],
-    /// Where in the JSON the list is.
+    /// The JSON pointer to the list.
     list: &'static str,
-    /// The field that tells entries apart.
+    /// The field that identifies an entry.
     id: &'static str,
     entry: &'static str,
     /// Fields that time, another port or another machine may change.
@@ -113,18 +113,18 @@ const VIEWS: [View; 7] = [
     },
 ];
 
-/// What a release said of the data that were stored with it.
+/// A release's own output for the data that it stored.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Seen {
     /// Lists, by their command.
     lists: BTreeMap<String, Value>,
     /// Each record of the task log, by its key.
     records: BTreeMap<String, Value>,
-    /// What tasks printed, by their ids.
+    /// The output of tasks, by ID.
     pub(crate) outputs: BTreeMap<String, String>,
 }
 
-/// What each task that succeeded printed.
+/// Returns the output of each task that succeeded.
 pub(crate) async fn outputs(program: &Path, address: &str, seen: &Seen) -> BTreeMap<String, String> {
     let mut outputs = BTreeMap::new();
     for task in seen.tasks().iter().filter(|task| task["state"] == "succeeded") {
@@ -140,7 +140,7 @@ impl Seen {
         serde_json::from_str(&release.read("seen.json")).unwrap()
     }
 
-    /// Asks a cluster with the command line `program`.
+    /// Queries a cluster with the binary `program`.
     pub(crate) async fn of(program: &Path, address: &str, coordination: &str) -> Self {
         let ask = async |args: &[&str]| {
             let ran = run_release(program, args).await;
@@ -169,7 +169,7 @@ impl Seen {
         self.lists["task list --limit 10000"]["tasks"].as_array().unwrap()
     }
 
-    /// What is in `self` and not in `now`, a sentence each.
+    /// Describes each part of `self` that `now` lacks.
     fn missed(&self, now: &Self) -> Vec<String> {
         let mut missed = Vec::new();
         for view in &VIEWS {
@@ -206,11 +206,11 @@ impl Seen {
     }
 }
 
-/// Fields of an entry that need not be as they were.
+/// Returns the fields of an entry that may have changed.
 fn live(view: &View, was: &Value) -> Vec<&'static str> {
     let mut live = view.live.to_vec();
     if was["not_before_ms"].as_u64().is_some_and(|at| Duration::from_millis(at) <= now()) {
-        // It was to start one day, and has.
+        // The task's start time has passed since the release.
         live.extend([
             "attempt_count",
             "attempts",
@@ -278,11 +278,11 @@ pub(crate) async fn restore(release: &Release, program: &Path, nodes: usize) -> 
             config.set_quoted("archive.url", shared.to_str().unwrap());
             config.set_quoted("archive.flush_interval", "100ms");
         }
-        // What a leader knows in its memory alone, a busy machine is not to take from it.
+        // A long timeout keeps a busy machine from causing a failover, which would lose the leader's in-memory state.
         config.set("coordination.session_timeout", "\"6s\"");
     });
     let mut cluster = cluster.await;
-    // The answers of release 3 were recorded without the archive, whose loss it did not notice.
+    // The results of release 3 were recorded without the archive, whose loss it did not detect.
     if release.has_archive() && release.is_fourth_or_later(program) {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(release.path("data.tar.gz")).arg("-C").arg(cluster.dir.path());
@@ -302,7 +302,7 @@ pub(crate) async fn restore(release: &Release, program: &Path, nodes: usize) -> 
     cluster.started().await
 }
 
-/// The data directory of a release, and the node that its user would start on it.
+/// The data directory of a release, and a node that is configured like the original one.
 pub(crate) struct Stored {
     pub(crate) cluster: Cluster,
     pub(crate) address: String,
@@ -316,7 +316,7 @@ impl Stored {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(release.path("data.tar.gz")).arg("-C").arg(&dir).arg("--no-same-owner");
         assert!(tar.status().unwrap().success(), "{tar:?}");
-        // What its schedule runs is on no other machine.
+        // The schedule runs a command that existed only on the original machine.
         let backup = dir.join("bin/backup");
         fs::create_dir(dir.join("bin")).unwrap();
         fs::write(&backup, "#!/bin/sh\necho \"backup of $1\"\n").unwrap();
@@ -329,7 +329,7 @@ impl Stored {
         node.typed(&[&serve[..], &["--data-dir", data.to_str().unwrap()]].concat());
         node.data_dir = data;
         node.program = program.to_owned();
-        // Its port may be taken, and this machine's addresses are not its own.
+        // The keeper's default port may be taken, and the node must not change this machine's addresses.
         let keeper = free_addresses(1).remove(0);
         let path = format!("{}/bin:/usr/local/bin:/usr/bin:/bin", dir.display());
         let environment = [
@@ -341,7 +341,7 @@ impl Stored {
         Self { cluster, address, coordination: format!("{keeper}/taskd") }
     }
 
-    /// Starts the node. With `remember` it forgets nothing for its age.
+    /// Starts the node. With `remember`, it purges nothing by age.
     pub(crate) async fn start(&mut self, release: &Release, remember: bool) {
         let node = &mut self.cluster.nodes[0];
         for key in retention_keys(release) {
@@ -390,7 +390,7 @@ async fn a_data_directory_opens_whole() {
         }
         release.opens_whole(&missed);
 
-        // Its user goes on with it: what waited runs as soon as it can, and schedules run what they are there to run.
+        // Normal use continues: waiting tasks run as soon as they can, and schedules run their tasks.
         assert_eq!(stored.cluster.nodes[0].stop().await.0.code(), Some(0));
         let environment = &mut stored.cluster.nodes[0].environment;
         environment.insert("TASKD_NODE__LABELS".to_owned(), "{disk=\"nvme\"}".to_owned());

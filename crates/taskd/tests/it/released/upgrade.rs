@@ -1,4 +1,4 @@
-//! From a release to this state and back, without a break.
+//! An upgrade from a release to the current binary and a rollback, without downtime.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,10 +12,10 @@ use super::stored::Stored;
 use crate::support::node::TASKD;
 use crate::support::{Cluster, SOON, run_release};
 
-/// Restarts of a node: three nodes, there and back.
+/// Number of node restarts: three for the upgrade and three for the rollback.
 const RESTARTS: usize = 6;
 
-/// Tasks, and seconds between two ticks.
+/// Returns the number of tasks, and the seconds between two ticks.
 fn size() -> (usize, u64) {
     if std::env::var("TASKD_UPGRADE_FULL").as_deref() == Ok("1") { (1_002, 10) } else { (102, 1) }
 }
@@ -24,13 +24,13 @@ fn since_1970_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Waits for a second since 1970 that is at most so far away.
+/// Waits until the Unix time `at`, which is at most `within_s` seconds away.
 async fn second(at: u64, within_s: u64) {
     until("a second", SOON + Duration::from_secs(within_s), async || (since_1970_s() >= at).then_some(()))
         .await;
 }
 
-/// A cluster under load, whose tasks write down themselves what runs.
+/// A cluster under load, whose tasks record their own executions.
 struct Load {
     cluster: Cluster,
     script: PathBuf,
@@ -40,7 +40,7 @@ struct Load {
 }
 
 impl Load {
-    /// What runs a job, as the checker's script wants it.
+    /// Returns the command of a job, with the arguments that the checker's script expects.
     fn command(&self, job: &str, stalls: usize) -> Vec<String> {
         let files = [&self.script, &self.history].map(|path| path.to_str().unwrap().to_owned());
         let more = [job.to_owned(), stalls.to_string(), "0".to_owned(), "-".to_owned()];
@@ -74,7 +74,7 @@ impl Load {
         serde_json::from_value(page.json()["tasks"].clone()).unwrap()
     }
 
-    /// Waits for the end of everything, and has the checker judge it.
+    /// Waits until all tasks have finished, and runs the checker.
     async fn judged(&self, every_s: u64) -> Report {
         let paused = self.cluster.cli(&["schedule", "pause", "ticks", "-o", "json"]).await;
         assert_eq!(paused.code, 0, "{paused:?}");
@@ -115,10 +115,10 @@ async fn a_cluster_is_upgraded_and_goes_back_under_load() {
 
         for restart in 0..RESTARTS {
             let (from, to) = if restart < 3 { (&old, &new) } else { (&new, &old) };
-            // Each restart has a tick of its own: it comes within a second of the stop.
+            // Each restart has its own tick, which is due within a second of the stop.
             let tick = (since_1970_s() / every_s + 1) * every_s;
             second(tick - 1, every_s).await;
-            // Some run on the node when it is stopped, and some come while it is away.
+            // Some tasks run on the node when it is stopped, and some are submitted while it is down.
             load.submit(from, tasks / RESTARTS / 2).await;
             let (status, _) = load.cluster.nodes[restart % 3].stop().await;
             assert_eq!(status.code(), Some(0), "the stop of a node");
@@ -148,7 +148,7 @@ async fn a_cluster_is_upgraded_and_goes_back_under_load() {
     }
 }
 
-/// With `--on-stop leave`, one command runs on through the daemons of both releases.
+/// With `--on-stop leave`, one command keeps running under the daemons of both releases.
 #[tokio::test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the released program is for x86-64")]
 async fn a_command_outlives_an_upgrade_and_the_way_back() {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The start of each group's name. The ID of the test process follows.
+/// The prefix of each group's name. The ID of the test process follows.
 const PREFIX: &str = "taskdtest-cpu-";
 
 /// The period to which a quota applies. It is the default of both cgroup versions.

@@ -73,7 +73,7 @@ fn starve(number: usize, duration: Duration) {
         cluster.nodes.iter().flat_map(|node| node.host.pids()).for_each(|pid| limit.add(pid).unwrap());
         limit.set(Some(QUOTA)).unwrap();
         thread::sleep(duration);
-        // Even without a quota, the nodes in one group would compete with other programs as a single process.
+        // Even without a quota, the nodes in one group would compete with other processes as if they were one.
         drop(limit);
         let released = Instant::now();
 

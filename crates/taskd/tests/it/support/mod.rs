@@ -1,4 +1,4 @@
-//! Real nodes on loopback in front of a coordination service, and the command line that talks to them.
+//! Real nodes on loopback with a coordination service, and helpers that run the command line against them.
 //!
 //! The nodes are those of `harness::cluster`. The waits here are asynchronous, because the keeper runs in the test's runtime.
 
@@ -14,17 +14,17 @@ use harness::{Coordinator, Proxy, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// What the harness's tick of 500 ms allows: a leader that is killed is replaced within 3 s.
+/// The session timeout for the harness's tick of 500 ms. A killed leader is replaced within 3 s.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longer than anything here takes on a busy machine.
+/// The default timeout of waits. It exceeds the duration of any operation on a busy machine.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
-/// Nodes `n1`, `n2`, … and their coordination service. The processes are killed when it is dropped, also by a panic, which
-/// shows their logs.
+/// Nodes `n1`, `n2`, … and their coordination service. Dropping the cluster kills the processes and, during a panic, prints their
+/// logs.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
-    /// None if a node has its own, or the test keeps it.
+    /// `None` if the service is embedded in a node or owned by the test.
     coordinator: Option<Coordinator>,
     pub(crate) dir: TempDir,
 }
@@ -35,27 +35,27 @@ impl Cluster {
         Self::start_with(count, |_| ()).await
     }
 
-    /// The same, with the configuration of each node changed.
+    /// Like `start`, and applies `change` to the configuration of each node.
     pub(crate) async fn start_with(count: usize, change: impl Fn(&mut NodeConfig)) -> Self {
         Self::prepare(count, change).await.started().await
     }
 
-    /// Configured, but no node is started.
+    /// Configures the nodes without starting them.
     pub(crate) async fn prepare(count: usize, change: impl Fn(&mut NodeConfig)) -> Self {
         Self::configured(harness::coordinator().await, count, change)
     }
 
-    /// The same, with a coordination service that the test may stop.
+    /// Like `prepare`, with a coordination service that the test may stop.
     pub(crate) async fn prepare_own(count: usize) -> Self {
         Self::prepare_own_with(count, |_| ()).await
     }
 
-    /// The same, with the configuration of each node changed.
+    /// Like `prepare_own`, and applies `change` to the configuration of each node.
     pub(crate) async fn prepare_own_with(count: usize, change: impl Fn(&mut NodeConfig)) -> Self {
         Self::configured(harness::own_coordinator().await, count, change)
     }
 
-    /// The same as [`prepare`](Self::prepare), each node behind a proxy of its own, in their order.
+    /// Like [`prepare`](Self::prepare), with a separate proxy for each node, in the order of the nodes.
     pub(crate) async fn behind_proxies(count: usize, change: impl Fn(&mut NodeConfig)) -> (Self, Vec<Proxy>) {
         let coordinator = harness::coordinator().await;
         let mut proxies = Vec::new();
@@ -72,7 +72,7 @@ impl Cluster {
         (cluster, proxies)
     }
 
-    /// One node that runs its own coordination service; not started.
+    /// Configures one node with an embedded coordination service, without starting it.
     pub(crate) fn embedded(change: impl Fn(&mut NodeConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = free_addresses(1).remove(0);
@@ -109,7 +109,7 @@ impl Cluster {
         cluster
     }
 
-    /// Configured for a coordination service that the test keeps.
+    /// Configures the nodes for a coordination service that the test owns.
     pub(crate) fn on(hosts: &str, count: usize, change: impl Fn(&mut NodeConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes = Vec::new();
@@ -122,12 +122,12 @@ impl Cluster {
         Self { nodes, coordinator: None, dir }
     }
 
-    /// Waits until a leader serves and sees `members` members, all of them well, as every running node sees it.
+    /// Waits until every running node reports a healthy cluster with a serving leader and `members` members.
     pub(crate) async fn healthy(&self, members: usize) -> Value {
         self.well(members, |status| status["health"] == "healthy").await
     }
 
-    /// The same while `node` is away, which may not have been able to say goodbye.
+    /// Like `healthy`, but tolerates that `node` is reported as missing because it did not leave gracefully.
     pub(crate) async fn healthy_without(&self, node: &str, members: usize) -> Value {
         let missed = format!("; {node} has been missing for");
         self.well(members, |status| {
@@ -168,7 +168,7 @@ impl Cluster {
         self.nodes.iter_mut().find(|node| node.id == id).unwrap()
     }
 
-    /// Name and epoch of the node that serves as leader, as `asked` sees it, once there is one.
+    /// Waits until the node `asked` reports a serving leader, and returns the leader's name and epoch.
     pub(crate) async fn leader(&self, asked: &Node) -> (String, u64) {
         until("a leader serves", SOON, async || {
             let status = asked.status().await?;
@@ -179,12 +179,12 @@ impl Cluster {
         .await
     }
 
-    /// The addresses of all nodes, as `--addr` wants them.
+    /// Returns the addresses of all nodes, formatted for `--addr`.
     pub(crate) fn addresses(&self) -> String {
         self.nodes.iter().map(|node| node.address.clone()).collect::<Vec<_>>().join(",")
     }
 
-    /// The same, those of `first` first.
+    /// Like `addresses`, starting with the node `first`.
     pub(crate) fn addresses_from(&self, first: &str) -> String {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|node| node.id != first);
@@ -196,7 +196,7 @@ impl Cluster {
         run_at(&self.addresses(), args).await
     }
 
-    /// Submits a task that must be accepted, and returns its id.
+    /// Submits a task that must be accepted, and returns its ID.
     pub(crate) async fn submit(&self, args: &[&str]) -> String {
         let ran = self.cli(&[&["task", "submit"], args].concat()).await;
         assert_eq!(ran.code, 0, "{ran:?}");
@@ -256,7 +256,7 @@ pub(crate) fn free_addresses(count: usize) -> Vec<String> {
     addresses
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -270,7 +270,7 @@ impl Ran {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON: {error}: {self:?}"))
     }
 
-    /// Checks exit code and what stderr says.
+    /// Checks the exit code, and that stderr contains each of `says`.
     pub(crate) fn refused(&self, code: i32, says: &[&str]) {
         assert_eq!(self.code, code, "{self:?}");
         for text in says {
@@ -289,7 +289,7 @@ pub(crate) async fn run(args: &[&str]) -> Ran {
     run_release(Path::new(node::TASKD), args).await
 }
 
-/// Runs `PROGRAM ARGS…`, a taskd of any release.
+/// Runs `PROGRAM ARGS…`, where `PROGRAM` is the binary of any release.
 pub(crate) async fn run_release(program: &Path, args: &[&str]) -> Ran {
     let started = std::time::Instant::now();
     let output = tokio::process::Command::from(node::release(program, args)).kill_on_drop(true).output();

@@ -19,22 +19,22 @@ const LOG_LINES: usize = 60;
 /// The binary under test.
 pub(crate) const TASKD: &str = env!("CARGO_BIN_EXE_taskd");
 
-/// The binary with nothing in its environment that would change what it does.
+/// Returns a command for the binary under test, without environment variables that would change its behavior.
 pub(crate) fn taskd(args: &[&str]) -> Command {
     release(Path::new(TASKD), args)
 }
 
-/// The same for the binary of any release.
+/// Like `taskd`, for the binary of any release.
 pub(crate) fn release(program: &Path, args: &[&str]) -> Command {
     let mut command = Host::Child.command(program);
     command.args(args);
     command
 }
 
-/// The same command where no file may become larger than `kib`, which to it looks like a disk that fails.
+/// Wraps a command with a file size limit of `kib` KiB, which simulates a failing disk.
 pub(crate) fn with_files_of(kib: u64, taskd: &Command) -> Command {
     let mut shell = Command::new("sh");
-    // Ignored, the signal leaves the write to fail; the shell counts in units of 512 bytes.
+    // With SIGXFSZ ignored, the write fails instead. The shell counts in units of 512 bytes.
     shell.args(["-c", &format!("trap '' XFSZ; ulimit -f {}; exec \"$@\"", kib * 2), "sh"]);
     shell.arg(taskd.get_program()).args(taskd.get_args()).stdin(Stdio::null()).env("NO_COLOR", "1");
     shell
@@ -64,12 +64,13 @@ impl Node {
         Self(cluster::Node::new(config, dir, Path::new(TASKD), Host::Child).unwrap())
     }
 
-    /// Has the next start go by a wall clock of its own, which [`set_clock`](Self::set_clock) sets. `library` is libfaketime.
+    /// Gives the node its own wall clock from its next start, which [`set_clock`](Self::set_clock) sets. `library` is
+    /// libfaketime.
     pub(crate) fn give_clock(&mut self, library: &Path) {
         self.use_clock(library).unwrap();
     }
 
-    /// Sets its wall clock ahead by so many seconds.
+    /// Sets the node's wall clock ahead by `ahead_s` seconds.
     pub(crate) fn set_clock(&self, ahead_s: i64) {
         self.clock().unwrap().set(ahead_s).unwrap();
     }
@@ -82,12 +83,12 @@ impl Node {
         self.start_with(by).unwrap();
     }
 
-    /// Starts it where no file may become larger than `kib`.
+    /// Starts the node with a file size limit of `kib` KiB.
     pub(crate) fn spawn_with_files_of(&mut self, kib: u64) {
         self.spawn_by(|taskd| with_files_of(kib, &taskd));
     }
 
-    /// Starts it with faults switched on.
+    /// Starts the node with failpoints.
     pub(crate) fn spawn_with_failpoints(&mut self, failpoints: &str) {
         self.spawn_by(|mut taskd| {
             taskd.env("TASKD_FAILPOINTS", failpoints);
@@ -95,7 +96,7 @@ impl Node {
         });
     }
 
-    /// The same, and lets it write down in `history` what a checker wants to know.
+    /// Starts the node with failpoints, and makes it record its history for a checker in the file `history`.
     pub(crate) fn spawn_recorded(&mut self, failpoints: &str, history: &Path) {
         self.spawn_by(|mut taskd| {
             taskd.env("TASKD_FAILPOINTS", failpoints).env("TASKD_FAILPOINTS_HISTORY", history);
@@ -111,7 +112,7 @@ impl Node {
         self.process.signal(signal).unwrap();
     }
 
-    /// `kill -9`, and waits for the end.
+    /// Sends SIGKILL, and waits until the process has exited.
     pub(crate) fn kill(&mut self) {
         if let Ok(pid) = self.process.pid() {
             self.process.kill().unwrap();
@@ -119,7 +120,7 @@ impl Node {
         }
     }
 
-    /// Waits until the process has ended by itself: how, and how long it took.
+    /// Waits until the process exits, and returns its status and the time waited.
     pub(crate) async fn ended(&mut self, within: Duration) -> (ExitStatus, Duration) {
         let since = Instant::now();
         let what = format!("{} ends", self.id);
@@ -127,29 +128,29 @@ impl Node {
         (status, since.elapsed())
     }
 
-    /// How it has ended by itself, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn has_ended(&mut self) -> Option<ExitStatus> {
         self.process.ended().unwrap()
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM, and waits until the process has exited.
     pub(crate) async fn stop(&mut self) -> (ExitStatus, Duration) {
         self.signal(Signal::SIGTERM);
         self.ended(Duration::from_secs(20)).await
     }
 
-    /// `cluster status -o json` of this node, if it answers.
+    /// Returns `cluster status -o json` of this node, if it responds.
     pub(crate) async fn status(&self) -> Option<Value> {
         let ran = run_at(&self.address, &["cluster", "status", "-o", "json"]).await;
         matches!(ran.code, 0 | 3).then(|| ran.json())
     }
 
-    /// Everything it has logged, in all its lives.
+    /// Returns the node's log, across all restarts.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.process.log()).unwrap_or_default()
     }
 
-    /// Waits until its log says `text`, `times` times in all.
+    /// Waits until the node's log contains `text` at least `times` times.
     pub(crate) async fn logged(&self, text: &str, times: usize, within: Duration) {
         let what = format!("{} logs {text:?}", self.id);
         until(&what, within, async || (self.log().matches(text).count() >= times).then_some(())).await;
@@ -164,12 +165,12 @@ impl Node {
         }
     }
 
-    /// The processes that work for this node, except itself and the one from which its shims are forked.
+    /// Returns the node's helper processes, except the fork server.
     pub(crate) fn shims(&self) -> Vec<(i32, String)> {
         self.helpers().1.into_iter().map(|process| (process.pid, process.command)).collect()
     }
 
-    /// `kill -9` to the process from which its shims are forked.
+    /// Sends SIGKILL to the node's fork server.
     pub(crate) fn kill_fork_server(&self) {
         let (servers, _) = self.helpers();
         assert_eq!(servers.len(), 1, "{}", self.id);

@@ -1,18 +1,18 @@
-//! What a node's history says of the resources that it had.
+//! The life cycles of a node's resources, according to its history.
 
 use std::collections::BTreeMap;
 
-/// The components in the order in which they have to end.
+/// The components in the order in which they must stop.
 const ORDER: [&str; 6] = ["dispatcher", "runner", "vips", "quorum", "keeper", "listener"];
 
-/// What was opened, and what became of each, by name and id.
+/// The resources that were opened, and how each was released, by name and ID.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
-    /// In order: the deed (`open`, `close`, `abandon`), the resource's name, its id.
+    /// The events in order: the action (`open`, `close`, `abandon`), and the resource's name and ID.
     deeds: Vec<(String, String, String)>,
     claimed: Vec<String>,
     dropped: Vec<String>,
-    /// The connection was lost, so that the session may have been, too.
+    /// True if the connection was lost, so that the session may have expired.
     lost: bool,
 }
 
@@ -34,13 +34,13 @@ impl Resources {
         found
     }
 
-    /// Those of this name that were opened.
+    /// Returns the number of opened resources with this name.
     pub(crate) fn opened(&self, name: &str) -> usize {
         self.deeds.iter().filter(|(deed, of, _)| deed == "open" && of == name).count()
     }
 
-    /// What is wrong, if anything: each was opened once and ended once, by a close, and the components in their order.
-    /// A node that has not lost its session ends it after all that it fences.
+    /// Returns the violations. Each resource must be opened once and closed once, and the components in order. A node that has
+    /// not lost its session must close it after everything that it fences.
     pub(crate) fn wrong(&self) -> Vec<String> {
         let mut wrong = self.unfinished(&["close"]);
         let last = |name: &str| self.deeds.iter().rposition(|(deed, of, _)| deed == "close" && of == name);
@@ -48,7 +48,7 @@ impl Resources {
         if !ends.is_sorted() {
             wrong.push(format!("they ended out of order: {ends:?}"));
         }
-        // Before the quorum runs, a session fences nothing; the one that it joined with is the last before that.
+        // A session fences nothing before the quorum runs. The control session is the last one opened before that.
         let begun = self.deeds.iter().position(|(deed, of, _)| deed == "open" && of == "quorum");
         let before = begun.map_or(&[][..], |at| &self.deeds[..at]);
         let control = before.iter().rfind(|(deed, of, _)| deed == "open" && of == "session");
@@ -65,7 +65,7 @@ impl Resources {
         wrong
     }
 
-    /// What was not opened once and ended once, by one of these deeds.
+    /// Returns the resources that were not opened once and then released once by one of the actions `ends`.
     pub(crate) fn unfinished(&self, ends: &[&str]) -> Vec<String> {
         let mut state: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
         for (deed, name, id) in &self.deeds {

@@ -1,5 +1,5 @@
-//! The ladder of a stop, rung by rung: what lets itself be cancelled is; what does not is aborted when its share of the
-//! deadline is over, is named, and the session is abandoned, so that what it fences stays fenced.
+//! The escalation of a stop, stage by stage. Work that can be canceled is canceled. Other work is aborted and reported when its
+//! share of the deadline has passed, and the session is abandoned, so that its fence stays in effect.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,18 +16,18 @@ use super::run::{DEADLINE, Life, Scene, Stage, run_stubborn};
 use super::{draw, full};
 use crate::support::{SOON, processes_with};
 
-/// What a machine with too much to do may add to the deadline.
+/// The delay that an overloaded machine may add to the deadline.
 const NOISE: Duration = Duration::from_millis(500);
 
-/// Something hangs, the stop comes, and this is how it has to go.
+/// A hang during a stop, with the expected outcome.
 struct Rung {
-    /// What hangs.
+    /// The failpoint that hangs.
     hangs: &'static str,
-    /// When the stop comes: once the history says this, or a leader serves.
+    /// The stop is requested once the history contains this text or, if `None`, once a leader serves.
     once: Option<&'static str>,
-    /// Who is abandoned.
+    /// The components that are abandoned.
     abandoned: &'static [&'static str],
-    /// The share of the deadline that is waited for it, in percent.
+    /// The share of the deadline for which the stop waits, in percent.
     share: u32,
 }
 
@@ -38,7 +38,7 @@ const RUNGS: [Rung; 9] = [
     Rung { hangs: "dispatcher.recover", once: Some("claimed"), abandoned: &[], share: 0 },
     Rung { hangs: "dispatcher.stop", once: None, abandoned: &["dispatcher", "quorum"], share: 30 },
     Rung { hangs: "runner.stop", once: None, abandoned: &["runner", "quorum"], share: 72 },
-    // The loop itself, which is given less than what it is aborted after; then the one that waits for it.
+    // First the loop hangs, whose own deadline precedes the abort of its caller; then the caller that waits for it hangs.
     Rung { hangs: "vip.run", once: None, abandoned: &["VIP driver", "quorum"], share: 84 * 85 / 100 },
     Rung { hangs: "vip.stop", once: None, abandoned: &["VIP driver", "quorum"], share: 84 },
     Rung { hangs: "quorum.stop", once: None, abandoned: &["quorum"], share: 93 },
@@ -78,13 +78,13 @@ async fn climb(rung: &Rung) {
     if rung.abandoned.is_empty() {
         assert!(report.took < DEADLINE / 2, "{what} lets itself be cancelled: {report:?}");
         assert_eq!(resources.wrong(), Vec::<String>::new(), "{what} hangs: {history:#?}");
-        // Closed, and long before it would expire.
+        // The session is closed long before it would expire.
         until(&format!("{what} hangs: no session is left"), DEADLINE * 4 / 5, async || {
             (stage.keeper.as_ref()?.alive().await == Alive { sessions: 0, ephemerals: 0 }).then_some(())
         })
         .await;
     } else {
-        // At least the member node; what hung is the only thing that was not ended.
+        // At least the member node remains, and only the hung component was not released.
         assert!(alive.sessions >= 1 && alive.ephemerals >= 1, "{what} hangs: {alive:?}, {history:#?}");
         let unfinished = resources.unfinished(&["close", "abandon"]);
         let component = what.split('.').next().unwrap();
@@ -93,13 +93,13 @@ async fn climb(rung: &Rung) {
     next_life(&stage, dir.path(), what).await;
 }
 
-/// Cancelled instead of stopped: its owner drops it.
+/// The owner drops the node instead of stopping it.
 #[tokio::test]
 #[ignore = "long: slow scenario"]
 async fn a_node_that_is_dropped_leaves_nothing_that_its_next_life_does_not_end() {
     let mut rng = draw("drops");
     let drawn: Vec<u64> = (0..if full() { 60 } else { 3 }).map(|_| rng.random_range(1..=60)).collect();
-    // Without a number: once it leads and runs a task that does not hear SIGTERM.
+    // `None` drops the node once it leads and runs a task that ignores SIGTERM.
     for poll in [1, 4, 8, 16, 32].into_iter().chain(drawn).map(Some).chain([None]) {
         let what = format!("dropped at {poll:?}");
         let dir = tempfile::tempdir().unwrap();
@@ -131,7 +131,7 @@ async fn a_node_that_is_dropped_leaves_nothing_that_its_next_life_does_not_end()
     }
 }
 
-/// Whatever was left, the node's next life leads and stops in order, and leaves nothing of either.
+/// Checks that the node's next incarnation leads and stops gracefully, and that neither incarnation leaves anything behind.
 async fn next_life(stage: &Stage<'_>, dir: &Path, what: &str) {
     let (mut node, _): (NodeHandle, _) = stage.start("n1", Failpoints::none()).await;
     tokio::time::timeout(SOON, node.ready()).await.unwrap_or_else(|_| panic!("nobody serves: {what}"));

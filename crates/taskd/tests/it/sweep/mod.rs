@@ -1,9 +1,9 @@
-//! Stop from everywhere: a node is told to stop at each poll of each of its components, in each thing that can happen to
-//! it. Every life ends within the bound and in the right order, each resource is ended exactly once, and nothing is left:
-//! no session, no ephemeral, no process, no task, no half file, no lock.
+//! A sweep of stop points: a node is stopped at each poll of each of its components, in each scenario. Every run must stop within
+//! the bound and in the right order, release each resource exactly once, and leave no session, ephemeral node, process, task,
+//! partial file or lock.
 //!
-//! - `TASKD_SWEEP_FULL=1`: every poll. Otherwise the first ones all, and of the rest a few at random.
-//! - `TASKD_TEST_SEED`: draws the same ones again.
+//! - `TASKD_SWEEP_FULL=1` tests every poll. The default is all early polls and a random sample of the rest.
+//! - `TASKD_TEST_SEED` reproduces a sample.
 
 mod history;
 mod ladder;
@@ -20,7 +20,7 @@ use self::run::{Life, Scene, Seen, live};
 
 const SEED: &str = "TASKD_TEST_SEED";
 
-/// Lives at a time: most of each is waiting.
+/// Number of concurrent runs. Each spends most of its time waiting.
 const AT_A_TIME: usize = 12;
 
 const COMPONENTS: [&str; 7] = ["vip", "failsafe", "runner", "quorum", "dispatcher", "supervisor", "listener"];
@@ -29,14 +29,14 @@ fn full() -> bool {
     std::env::var("TASKD_SWEEP_FULL").as_deref() == Ok("1")
 }
 
-/// Draws polls, and says which.
+/// Returns the random source for sampling polls, and prints its seed.
 fn draw(what: &str) -> StdRng {
     let seed: u64 = std::env::var(SEED).ok().map_or_else(rand::random, |seed| seed.parse().unwrap());
     eprintln!("{what}: polls drawn with {SEED}={seed}");
     StdRng::seed_from_u64(seed)
 }
 
-/// Lives them all, several at a time.
+/// Executes all runs, several at a time.
 fn live_all(lives: Vec<Life>) -> Vec<(Life, Seen)> {
     let (queue, seen) = (Mutex::new(lives), Mutex::new(Vec::new()));
     let failed = AtomicBool::new(false);
@@ -61,14 +61,15 @@ fn live_all(lives: Vec<Life>) -> Vec<(Life, Seen)> {
     seen.into_inner().unwrap()
 }
 
-/// Sweeps a scene: every poll up to `dense` after its own part began, and `sampled` of the others.
+/// Sweeps a scenario: the first `dense` polls of its specific part, and `sampled` of the others.
 fn sweep(scene: Scene, components: &[&'static str], dense: u64, sampled: u64) {
     let mut rng = draw(&format!("{scene:?}"));
     let begun = Instant::now();
     let undisturbed = components.iter().map(|component| Life { scene, component, poll: None }).collect();
     let mut lives = Vec::new();
     for (life, seen) in live_all(undisturbed) {
-        // The scenes begin alike, and one of them is swept from the beginning. Polls come a little earlier or later.
+        // All scenarios start alike, so only the basic ones are swept from the first poll. Poll counts vary slightly between
+        // runs.
         let from = if matches!(scene, Scene::Work | Scene::Embedded) {
             1
         } else {
@@ -92,7 +93,7 @@ fn sweep(scene: Scene, components: &[&'static str], dense: u64, sampled: u64) {
         seen.len(),
         begun.elapsed()
     );
-    // A busier machine polls more often in the measured life than in the others.
+    // On a busy machine, the reference run can have more polls than the others.
     assert!(reached * 5 > seen.len(), "{scene:?}: only {reached} of {} were stopped in time", seen.len());
     assert!(longest < Duration::from_secs(5));
 }

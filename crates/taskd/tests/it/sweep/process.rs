@@ -1,4 +1,4 @@
-//! The same with real processes: how they exit, and what the machine has of them afterwards.
+//! The sweep with real processes: their exit status, and what they leave on the machine.
 
 use std::path::Path;
 use std::process::ExitStatus;
@@ -16,10 +16,10 @@ use super::run::{DEADLINE, files, is_known, run_stubborn};
 use super::{COMPONENTS, draw, full};
 use crate::support::{Node, NodeConfig, SOON, free_addresses};
 
-/// What the process needs around its stop, on a machine with too much to do.
+/// The process's overhead around its stop, on an overloaded machine.
 const NOISE: Duration = Duration::from_millis(500);
 
-/// Processes at a time.
+/// Number of concurrent processes.
 const AT_A_TIME: usize = 6;
 
 #[tokio::test]
@@ -48,14 +48,14 @@ async fn a_process_stopped_anywhere_exits_in_time_with_0() {
     assert!(reached >= lived.len() / 4, "only {reached} of {} were stopped in time", lived.len());
 }
 
-/// One process: whether it was stopped before its SIGTERM came, and how long its stop took.
+/// Runs one process. Returns whether the failpoint stopped it before SIGTERM did, and how long its stop took.
 async fn live(component: &str, poll: u64, address: &str) -> (bool, Duration) {
     let what = format!("stop:{component}@{poll}");
     let (dir, keeper) = (tempfile::tempdir().unwrap(), harness::keeper().await);
     let (data_dir, history) = (dir.path().join("n1"), dir.path().join("n1.history"));
     let mut config = NodeConfig::new("n1", address, &keeper.hosts(), &data_dir);
     config.set("tasks.kill_grace", "\"300ms\"");
-    // No machine is so busy that it expires by itself.
+    // The timeout is long enough that the session does not expire on a busy machine.
     config.set("coordination.session_timeout", "\"5s\"");
     let mut node = Node::new(config, dir.path());
     node.spawn_recorded(&what, &history);
@@ -95,13 +95,13 @@ async fn live(component: &str, poll: u64, address: &str) -> (bool, Duration) {
     (reached, took)
 }
 
-/// How it ended, and when.
+/// Waits until the process exits, and returns its status and the time.
 async fn end_of(node: &mut Node) -> (ExitStatus, Instant) {
     let (status, _) = node.ended(SOON * 4).await;
     (status, BootClock.now())
 }
 
-/// When the stop was asked for.
+/// Returns the time at which the stop was requested.
 fn stopped_at(facts: &[String]) -> Option<Instant> {
     let stop = facts.iter().find_map(|fact| fact.strip_suffix(" stop"))?;
     Some(Instant::from_nanos(stop.parse().ok()?))

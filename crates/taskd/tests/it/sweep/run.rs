@@ -1,4 +1,4 @@
-//! One life of a node that is stopped at one poll of one of its components.
+//! One run of a node that is stopped at one poll of one of its components.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,32 +22,32 @@ use crate::support::{SOON, free_addresses, processes_with};
 /// The default of `stop.deadline`.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Whatever happens, a life is over by then.
+/// The timeout of one run.
 const LIFE: Duration = Duration::from_secs(90);
 
-/// What happens to the node.
+/// The scenario that the node goes through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scene {
-    /// It joins, leads, and runs a short task.
+    /// The node joins, leads, and runs a short task.
     Work,
-    /// It leads and runs a task that does not hear SIGTERM.
+    /// The node leads and runs a task that ignores SIGTERM.
     Stubborn,
-    /// It is asked to hand over to another node.
+    /// The node receives a request to hand over to another node.
     Handover,
-    /// After a short cut its session is gone.
+    /// The node's session has expired after a short disconnection.
     Expiry,
-    /// ZooKeeper falls silent while it leads and runs something.
+    /// ZooKeeper stops responding while the node leads and runs a task.
     Silence,
-    /// As the first, with its own coordination service.
+    /// Like `Work`, with an embedded coordination service.
     Embedded,
 }
 
-/// A node's life: what happens, and at which poll of which component it is stopped.
+/// One run of a node: its scenario, and the component and poll at which it is stopped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Life {
     pub(crate) scene: Scene,
     pub(crate) component: &'static str,
-    /// Never, if none: then it is the scene that is measured.
+    /// `None` for the uninterrupted reference run, which measures the scenario.
     pub(crate) poll: Option<u64>,
 }
 
@@ -60,19 +60,19 @@ impl fmt::Display for Life {
     }
 }
 
-/// How it went.
+/// The measurements of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen {
-    /// Polls of the component when the scene's own part began, and when it was over.
+    /// The component's poll counts at the start and at the completion of the scenario's specific part.
     pub(crate) began: u64,
     pub(crate) over: u64,
-    /// Whether it was stopped before the scene was over.
+    /// Whether the node was stopped before the scenario completed.
     pub(crate) reached: bool,
     /// How long the stop took.
     pub(crate) took: Duration,
 }
 
-/// Lives it in a runtime of its own, so that whatever task is left can be told.
+/// Executes a run in its own runtime, so that leaked tasks can be detected.
 pub(crate) fn live(life: Life) -> Seen {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime
@@ -116,13 +116,13 @@ async fn play(life: Life) -> Seen {
     Seen { began, over, reached: life.poll.is_some_and(|poll| poll <= over), took: report.took }
 }
 
-/// What is around the node.
+/// The node's environment.
 pub(crate) struct Stage<'a> {
     scene: Scene,
     dir: &'a Path,
     pub(crate) keeper: Option<Keeper>,
     proxy: Option<Proxy>,
-    /// Another node, for scenes that have one.
+    /// A second node, for scenarios that have one.
     second: RefCell<Option<NodeHandle>>,
 }
 
@@ -150,7 +150,7 @@ impl<'a> Stage<'a> {
         config.node.data_dir = self.dir.join(id);
         config.node.slots = Some(4);
         config.coordination.embedded_listen = "127.0.0.1:0".parse().unwrap();
-        // No machine is so busy that it expires by itself, unless that is what it is for.
+        // The session must not expire on a busy machine, except in the scenarios that test expiry.
         let timeout = if self.proxy.is_some() { 2 } else { 5 };
         config.coordination.session_timeout = Duration::from_secs(timeout);
         config.coordination.tick = Duration::from_millis(500);
@@ -162,11 +162,11 @@ impl<'a> Stage<'a> {
         config
     }
 
-    /// A node, and its address.
+    /// Starts a node, and returns it with its address.
     pub(crate) async fn start(&self, id: &str, failpoints: Failpoints) -> (NodeHandle, String) {
         loop {
             let config = self.config(id);
-            // The test's own executable is no taskd.
+            // The test executable is not `taskd`, so it cannot act as the shim.
             let program = PathBuf::from(env!("CARGO_BIN_EXE_taskd"));
             let shim = ShimProgram { program, args: vec!["shim".to_owned()] };
             match Node::builder(config).shim(shim).failpoints(failpoints.clone()).start().await {
@@ -174,15 +174,15 @@ impl<'a> Stage<'a> {
                     let address = node.address().to_owned();
                     return (node, address);
                 }
-                // Another life has just got that port.
+                // Another run has just taken that port.
                 Err(StartError::Listen { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
         }
     }
 
-    /// Lets happen what the scene is about, after it has told that it is about to; returns when it is over. It is
-    /// dropped when the node has ended before.
+    /// Plays the scenario to completion, and calls `begins` before its specific part. The future is dropped if the node stops
+    /// first.
     async fn play(&self, address: &str, begins: impl FnOnce()) {
         let client = Client::new(address.parse().unwrap());
         let first = self.leads(&client, 0).await;
@@ -221,7 +221,7 @@ impl<'a> Stage<'a> {
                 run_stubborn(&client, self.dir).await;
                 begins();
                 proxy.blackhole();
-                // Its lease ends, then its session is given up.
+                // The lease expires, and then the session is abandoned.
                 until("it leads no more", LIFE, async || {
                     let status = client.status().await.ok()?;
                     status.leader.is_none_or(|leader| !leader.serving).then_some(())
@@ -233,7 +233,7 @@ impl<'a> Stage<'a> {
         client.close().await;
     }
 
-    /// Waits until somebody serves in a later epoch than this; which.
+    /// Waits until a leader serves in an epoch above `after`, and returns that epoch.
     async fn leads(&self, client: &Client, after: u64) -> u64 {
         until("somebody serves", LIFE, async || {
             let leader = client.status().await.ok()?.leader?;
@@ -242,7 +242,7 @@ impl<'a> Stage<'a> {
         .await
     }
 
-    /// No process, no task, no half file, no lock, and at the keeper neither session nor ephemeral.
+    /// Checks that no process, task, partial file or lock remains, and no session or ephemeral node at the keeper.
     async fn nothing_is_left(&self, life: Life, tasks: usize) {
         let processes = processes_with(self.dir.to_str().unwrap());
         assert!(processes.is_empty(), "{life}: it left {processes:?}");
@@ -253,7 +253,7 @@ impl<'a> Stage<'a> {
         .await;
         for lock in ["lock", "runner/lock", "keeper/lock"] {
             let path = self.dir.join("n1").join(lock);
-            // Another life's child, between its fork and its exec, may hold it for a moment.
+            // A child of another run may hold the lock briefly between its fork and its exec.
             until(&format!("{life}: {lock} is free"), SOON, async || {
                 File::open(&path).map_or(true, |file| file.try_lock().is_ok()).then_some(())
             })
@@ -270,7 +270,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Runs a task that does not hear SIGTERM, until it is up.
+/// Starts a task that ignores SIGTERM, and waits until it is running.
 pub(crate) async fn run_stubborn(client: &Client, dir: &Path) {
     let up = dir.join("up");
     let script = format!("trap '' TERM; touch {}; while :; do sleep 0.05; done", up.to_str().unwrap());
@@ -285,7 +285,7 @@ async fn submit(client: &Client, argv: &[&str]) -> String {
     let submitted = client.submit_spec(spec, LIFE).await;
     match submitted {
         Ok(Submitted::Accepted { id }) => id.to_string(),
-        // The node is on its way down: whoever plays the scene is about to be dropped.
+        // The node is stopping, so this future is about to be dropped.
         _ => std::future::pending().await,
     }
 }
@@ -295,7 +295,7 @@ async fn becomes(client: &Client, id: &str, state: TaskState) {
         .await;
 }
 
-/// Everything in a directory, as paths in it.
+/// Returns the relative paths of all files below a directory.
 pub(crate) fn files(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_owned()];
@@ -311,7 +311,7 @@ pub(crate) fn files(dir: &Path) -> Vec<String> {
     found
 }
 
-/// What a node may leave in its directory: what its next life needs, and what people want to read.
+/// Returns true for the files that a node may leave in its directory: state for its next start, and output for users.
 pub(crate) fn is_known(file: &str) -> bool {
     let Some((_, file)) = file.split_once('/') else { return file == "up" };
     let attempts = file.strip_prefix("runner/attempts/").and_then(|file| file.split_once('/'));
