@@ -124,7 +124,7 @@ mod tests {
         let (a, b) = (TaskId::from_u128(1), TaskId::from_u128(2));
         let now = Instant::default();
         let mut watchers = Watchers::default();
-        let db = Database::default(); // That the tasks are gone is news.
+        let db = Database::default(); // Removed tasks count as a change.
         watchers.insert(&db, vec![(a, 1), (b, 1)], now + Duration::from_secs(1), "both");
         watchers.insert(&db, vec![(b, 1)], now + Duration::from_secs(2), "b");
         watchers.insert(&db, vec![(a, 1)], now + Duration::from_secs(3), "a");

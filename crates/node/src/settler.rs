@@ -185,7 +185,7 @@ impl Settler {
                 Some(Wanted { again, reply }) = self.wanted.recv() => {
                     let done = self.settle(term, again).await;
                     due = (done != Ok(Vec::new())).then(|| Instant::now() + TRY_AGAIN);
-                    let _ = reply.send(done); // The requester may have given up.
+                    let _ = reply.send(done); // The caller may have timed out.
                 }
                 changed = follower.next(), if connected => {
                     connected = changed.is_ok();

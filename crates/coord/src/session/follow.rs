@@ -51,7 +51,7 @@ impl FollowerGroup {
     }
 }
 
-/// Reports the present state of one ZooKeeper node, and each later change.
+/// Reports the current state of one znode, and each later change.
 #[derive(Debug)]
 pub struct NodeFollower {
     core: Core,

@@ -108,7 +108,7 @@ impl Driver {
         for (bulk, replies) in self.bulks.orders.drain(..) {
             let error = ApiError::new(ApiErrorKind::Unknown, format!("{why}: {}", bulk.broken_off()));
             for reply in replies {
-                let _ = reply.send(Err(error.clone())); // The caller may have given up.
+                let _ = reply.send(Err(error.clone())); // The caller may have timed out.
             }
         }
     }

@@ -28,14 +28,14 @@ impl Driver {
     /// Sends a response once all changes up to now have committed.
     pub(crate) fn reply<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
         self.held.push(Release::Reply(Box::new(move || {
-            let _ = to.send(answer); // The caller may have given up.
+            let _ = to.send(answer); // The caller may have timed out.
         })));
     }
 
     /// Sends the response to a read-only request. It waits for earlier changes to commit, unless ZooKeeper is rejecting writes.
     pub(crate) fn tell<T: Send + 'static>(&mut self, to: Reply<T>, answer: T) {
         if self.refusing.is_some() {
-            let _ = to.send(answer); // The caller may have given up.
+            let _ = to.send(answer); // The caller may have timed out.
         } else {
             self.reply(to, answer);
         }
@@ -205,7 +205,7 @@ impl Driver {
                      executed. Retry with the same ID",
                 ))
             };
-            let _ = reply.send(answer); // The caller may have given up.
+            let _ = reply.send(answer); // The caller may have timed out.
         })));
     }
 

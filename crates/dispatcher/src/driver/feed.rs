@@ -41,7 +41,7 @@ impl Driver {
         // All of these followers have read everything before this position.
         let changes = self.changes(place);
         for reply in followers {
-            let _ = reply.send(Ok(changes.clone())); // The caller may have given up.
+            let _ = reply.send(Ok(changes.clone())); // The caller may have timed out.
         }
     }
 
@@ -69,7 +69,7 @@ impl Driver {
             },
             Err(error) => Err(error),
         };
-        let _ = reply.send(answer); // The caller may have given up.
+        let _ = reply.send(answer); // The caller may have timed out.
     }
 
     /// Formats the changes from a position onward.

@@ -88,7 +88,7 @@ impl Driver {
             Err(error) => Some((reply, error)),
         };
         if let Some((reply, error)) = rejected {
-            let _ = reply.send(Err(error)); // The caller may have given up.
+            let _ = reply.send(Err(error)); // The caller may have timed out.
         }
     }
 
@@ -111,7 +111,7 @@ impl Driver {
             let (lease, node) = (Arc::clone(&self.parts.lease), self.parts.node.clone());
             let respond = move || {
                 let response = if lease.permits("answer") { Ok(sync) } else { Err(not_leading(&node)) };
-                let _ = reply.send(response); // The caller may have given up.
+                let _ = reply.send(response); // The caller may have timed out.
             };
             // The renewal of a lease that the log may still show as revoked waits for the commit as well.
             if only_renews && !self.core.engine.is_withdrawing(&name) {
@@ -134,7 +134,7 @@ impl Driver {
     pub(super) fn dismiss_workers(&mut self) {
         let postponed = self.postponed.take().into_iter().map(|(_, reply)| reply);
         for reply in std::mem::take(&mut self.syncs).into_values().chain(postponed) {
-            let _ = reply.send(Err(not_leading(&self.parts.node))); // The caller may have given up.
+            let _ = reply.send(Err(not_leading(&self.parts.node))); // The caller may have timed out.
         }
     }
 
@@ -177,7 +177,7 @@ impl Driver {
             self.watchers.insert(self.core.db(), tasks, now.at + timeout, watching);
         } else if let Watching::Results(_, reply) = watching {
             let message = "too many clients are waiting for task updates; try again later";
-            let _ = reply.send(Err(ApiError::new(ApiErrorKind::Full, message))); // The caller may have given up.
+            let _ = reply.send(Err(ApiError::new(ApiErrorKind::Full, message))); // The caller may have timed out.
         }
     }
 

@@ -137,7 +137,7 @@ impl Core {
     fn release_orphan(&mut self, now: Instant) {
         let HolderSeen::Held { ours: true, since } = self.holder else { return };
         if self.in_kernel.is_some() {
-            return; // It fences what is still to be removed.
+            return; // The znode protects the addresses that are not removed yet.
         }
         // A holder that was just released may still be visible.
         let due = since.max(self.busy_until) + ORPHAN;
