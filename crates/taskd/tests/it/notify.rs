@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use harness::Daemon;
 use nix::sys::signal::Signal;
 
-use crate::support::SOON;
 use crate::support::node::taskd;
+use crate::support::{Cluster, SOON};
 
 /// The manager's socket.
 struct Manager(UnixDatagram);
@@ -60,4 +60,23 @@ fn a_node_is_ready_when_it_listens_and_says_how_the_cluster_is() {
     assert!(stopping.contains("EXTEND_TIMEOUT_USEC=10000000"), "{stopping}");
     manager.hears("STATUS=stopped");
     assert!(node.wait(SOON).unwrap().unwrap().success(), "{}", node.last_words());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_of_a_large_cluster_gets_its_status_line_from_the_leader() {
+    let mut cluster = Cluster::prepare(8, |_| ()).await;
+    let mut follower = cluster.nodes.pop().unwrap();
+    let cluster = cluster.started().await;
+    assert_eq!(cluster.cli(&["cluster", "pause"]).await.code, 0);
+    let socket = cluster.dir.path().join("notify");
+    let manager = Manager(UnixDatagram::bind(&socket).unwrap());
+    let with_manager = |mut command: std::process::Command| {
+        command.env("NOTIFY_SOCKET", &socket);
+        command
+    };
+    follower.start_with(with_manager).unwrap();
+
+    // Only the leader has the setting.
+    let status = tokio::task::block_in_place(|| manager.hears(", 8 members; the cluster is paused"));
+    assert!(status.starts_with("STATUS=HEALTHY"), "{status}");
 }
