@@ -167,11 +167,13 @@ fn a_crash_while_space_is_freed_loses_nothing() {
     fixture.churn(VOLUME_BYTES / 4);
     assert!(fixture.snapshots().len() > 1);
     let start = fixture.disk.op_count();
-    for _ in 0..40 {
+    while fixture.snapshots().len() > 1 {
+        assert!(fixture.znodes < 50, "the older snapshots are retained");
         fixture.disk.fill();
-        fixture.churn(ZNODE_BYTES as u64);
+        fixture.grow_to(fixture.state.image_bytes() + ZNODE_BYTES as u64 + 100);
     }
-    assert_eq!(fixture.snapshots().len(), 1);
+    fixture.disk.fill();
+    fixture.churn(40 * ZNODE_BYTES as u64);
     let mut random = StdRng::seed_from_u64(1);
     let ops = fixture.disk.ops();
     let changes_names =
