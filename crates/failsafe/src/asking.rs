@@ -60,13 +60,14 @@ impl Handle {
         let Some((cluster, mut peers)) = self.ledger().lock().roster().cloned() else {
             return denied(subjects.len(), "this node does not take part in failsafe mode");
         };
-        let known = peers.len();
+        let known = peers.clone();
         if self.take_granted(subjects) {
             let renewal = self.round(cluster, &peers, subjects.clone(), attempts, true).await;
             if renewal.unasked.is_empty() {
                 self.record_granted(subjects, &renewal.promises);
                 return renewal.promises;
             }
+            peers.extend(renewal.unasked);
         }
         let mut promises = Vec::new();
         for _ in 0..TRIALS_MAX {
@@ -90,7 +91,7 @@ impl Handle {
                 .zip(binding)
                 .for_each(|(trial, it)| *trial = it);
         }
-        if peers.len() == known {
+        if peers == known {
             self.record_granted(subjects, &promises);
         }
         promises

@@ -22,6 +22,8 @@ fn node(name: &str) -> NodeId {
 #[derive(Debug, Default)]
 struct OtherNode {
     is_unreachable: AtomicBool,
+    /// The identity under which this node has been replaced. The holder's copy of the roster has the old one.
+    new_identity: Mutex<Option<u32>>,
     /// Whether each request was binding.
     requests: Mutex<Vec<bool>>,
 }
@@ -33,10 +35,13 @@ impl Transport for OtherNode {
         request: PromiseRequest,
     ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
         self.requests.lock().push(request.is_binding);
+        let missing = self.new_identity.lock().filter(|it| request.asked.get(&node("n2")) != Some(it));
         let response = PromiseResponse {
             node: node("n2"),
             is_serving: false,
-            unasked: Peers::new(),
+            unasked: Peers::from_iter(
+                missing.map(|identity| (node("n2"), Peer { address: String::new(), identity })),
+            ),
             answers: vec![Ok(proto::millis(FENCE)); request.subjects.len()],
         };
         let is_unreachable = self.is_unreachable.load(Ordering::Relaxed);
@@ -102,4 +107,19 @@ async fn only_a_request_that_follows_a_granted_one_omits_the_trial() {
         assert_eq!(handle.collect(request).await[0].is_ok(), is_reachable, "row {row}");
         assert_eq!(std::mem::take(&mut *other.requests.lock()), expected, "row {row}");
     }
+}
+
+#[tokio::test]
+async fn a_replaced_node_costs_one_renewal_and_then_one_more_trial() {
+    let other = Arc::new(OtherNode::default());
+    let handle = holder(Arc::clone(&other), &ManualClock::default());
+    let rounds = async || {
+        let request = Request { subjects: vec![Subject::Attempts(node("n1"))], attempts: Vec::new() };
+        assert!(handle.collect(request).await[0].is_ok());
+        std::mem::take(&mut *other.requests.lock())
+    };
+    assert_eq!(rounds().await, [false, true]);
+    *other.new_identity.lock() = Some(2);
+    assert_eq!(rounds().await, [true, false, true]);
+    assert_eq!(rounds().await, [false, false, true]);
 }
