@@ -43,13 +43,30 @@ impl Remedy {
     }
 
     fn command(on: Option<NodeId>, line: String, words: impl FnOnce(&str) -> String) -> Self {
-        let words = words(&line);
-        Self { words, command: is_plain(&line).then_some(RemedyCommand { on, line }) }
+        let is_safe = is_plain(&line);
+        // A shell treats the brackets of an IPv6 address as a pattern.
+        let quote = |arg: &str| if arg.contains('[') { format!("'{arg}'") } else { arg.to_owned() };
+        let line = line.split(' ').map(quote).collect::<Vec<_>>().join(" ");
+        Self { words: words(&line), command: is_safe.then_some(RemedyCommand { on, line }) }
     }
 }
 
-/// Returns true if the text needs no shell quoting. Users paste commands into a shell, and these contain data from other nodes,
-/// such as addresses.
+/// Returns true if the text has no shell syntax other than brackets. Users paste commands into a shell, and these contain data
+/// from other nodes, such as addresses.
 pub fn is_plain(text: &str) -> bool {
     text.chars().all(|letter| letter.is_ascii_alphanumeric() || " -_.,:@/[]".contains(letter))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_can_be_pasted_into_a_shell() {
+        let command =
+            |line: &str| Remedy::command(None, line.to_owned(), str::to_owned).command.map(|it| it.line);
+        assert_eq!(command("taskd --addr [fd00::1]:7 doctor").unwrap(), "taskd --addr '[fd00::1]:7' doctor");
+        assert_eq!(command("taskd --addr 10.0.0.1:7 doctor").unwrap(), "taskd --addr 10.0.0.1:7 doctor");
+        assert_eq!(command("taskd --addr $(id) doctor"), None);
+    }
 }
