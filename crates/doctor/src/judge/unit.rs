@@ -86,11 +86,9 @@ pub(crate) fn unit(unit: &Unit, config: &Config) -> Report {
             edit("CapabilityBoundingSet=~"),
         ));
     }
-    Report::of(
-        "unit",
-        findings,
-        format!("{name}.service leaves tasks running and restarts the node after a crash"),
-    )
+    let tasks =
+        if on_stop == OnStop::Leave && kill_mode == "process" { "leaves tasks running and " } else { "" };
+    Report::of("unit", findings, format!("{name}.service {tasks}restarts the node after a crash"))
 }
 
 #[cfg(test)]
