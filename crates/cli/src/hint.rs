@@ -7,7 +7,7 @@ use super::args::Cli;
 
 /// Commands of other tools that users type by mistake. Each row has the taskd command group (empty at the top level), the
 /// mistaken subcommand, and the equivalent taskd command.
-const ELSEWHERE: [(&str, &str, &str); 40] = [
+const ELSEWHERE: [(&str, &str, &str); 39] = [
     ("", "run", "task submit"),
     ("", "exec", "task submit"),
     ("", "ps", "task list"),
@@ -44,7 +44,6 @@ const ELSEWHERE: [(&str, &str, &str); 40] = [
     ("job", "history", "job runs --history"),
     ("job", "cancel", "task cancel"),
     ("job", "retry", "task retry"),
-    ("job", "resume", "task retry"),
     ("schedule", "create", "schedule add"),
     ("schedule", "delete", "schedule remove"),
     ("schedule", "run", "schedule trigger"),
