@@ -126,12 +126,8 @@ impl Monitor {
             stalls.commit_ms = beyond(uncommitted, reachability::FAILS_AFTER);
             stalls.requests_ms = beyond(unanswered, STALLED_UNITS);
         }
-        // Earlier releases would report the starvation as a stalled component, and recommend a restart.
-        let is_understood = state.view.as_ref().is_none_or(|view| view.level >= proto::level::FIFTH);
-        let starved = state
-            .starved_since
-            .filter(|_| is_understood)
-            .map(|since| (diagnosis::STARVED_COMPONENT, self.clock.now().since(since)));
+        let level = state.view.as_ref().map(|view| view.level);
+        let starved = starvation(state.starved_since.map(|since| self.clock.now().since(since)), level);
         for (component, span) in self.components().chain(starved).filter(|(_, span)| !span.is_zero()) {
             stalls
                 .components
@@ -158,5 +154,26 @@ impl Monitor {
         let ((epoch, dispatcher), now) = (state.dispatcher.as_ref()?, self.clock.now());
         let responded = self.latest.borrow().as_ref().filter(|it| it.epoch == *epoch).map(|it| it.at);
         Some((now.since(dispatcher.progress_at()), now.since(responded.unwrap_or(state.dispatching_since))))
+    }
+}
+
+/// Returns the status entry for starvation. Earlier releases would report it as a stalled component and recommend a restart, so
+/// the cluster's `level` must be known to exclude them.
+fn starvation(starved_for: Option<Duration>, level: Option<u32>) -> Option<(&'static str, Duration)> {
+    let is_supported = level.is_some_and(|level| level >= proto::level::FIFTH);
+    starved_for.filter(|_| is_supported).map(|span| (diagnosis::STARVED_COMPONENT, span))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starvation_appears_in_the_status_only_from_level_5() {
+        let span = Duration::from_secs(3);
+        let entry = Some((diagnosis::STARVED_COMPONENT, span));
+        for (level, expected) in [(None, None), (Some(4), None), (Some(5), entry)] {
+            assert_eq!(starvation(Some(span), level), expected, "{level:?}");
+        }
     }
 }
