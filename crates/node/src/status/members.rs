@@ -1,13 +1,14 @@
 //! Builds the member rows from the quorum's view, and adds the data that only the leader's dispatcher has.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use diagnosis::input::StatusInput;
 use diagnosis::{MemberNote, MemberRole};
 use dispatcher::RunnerSeen;
 use proto::operate::Operations;
 use proto::status::{LeaderStatus, MemberStatus};
-use quorum::View;
+use quorum::{Member, View};
 
 use super::Identity;
 
@@ -16,10 +17,9 @@ const HEARD_WITHIN_MS: u64 = 3_000;
 
 /// Returns a row of `taskd cluster status` for each member that this node knows.
 pub(super) fn list(identity: &Identity, view: &View) -> Vec<MemberStatus> {
-    let mut members: Vec<_> = view.members.iter().collect();
-    members.sort_by_key(|member| member.sequence);
+    let members = latest_memberships(&view.members);
     let mut of_that_name = BTreeMap::new();
-    for member in &view.members {
+    for &member in &members {
         *of_that_name.entry(&member.node).or_insert(0_usize) += 1;
     }
     let rows = (1..).zip(members).map(|(index, member)| {
@@ -79,6 +79,17 @@ pub(crate) fn leader(view: &View) -> Option<LeaderStatus> {
     })
 }
 
+/// Returns one membership per daemon, in the order of joining. A daemon that has replaced its session has two until ZooKeeper
+/// expires the old one, which must not count as a duplicate node ID.
+fn latest_memberships(members: &[Member]) -> Vec<&Member> {
+    let mut members: Vec<_> = members.iter().collect();
+    members.sort_by_key(|member| Reverse(member.sequence));
+    let mut daemons = BTreeSet::new();
+    members.retain(|&member| daemons.insert((member.incarnation, &member.address)));
+    members.reverse();
+    members
+}
+
 /// Adds the operators' settings, such as drained nodes. Used on the leader, which has them locally.
 pub(super) fn merge_operator_settings(input: &mut StatusInput, operations: Operations) {
     (input.paused, input.schedules_ahead) = (operations.paused, operations.schedules_ahead);
@@ -103,5 +114,29 @@ pub(super) fn merge_runner(input: &mut StatusInput, seen: RunnerSeen) {
         member.slots = Some(seen.slots);
         member.heard_ms = seen.heard.map(proto::millis);
         member.fault.clone_from(&seen.fault);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_daemon_with_two_sessions_is_listed_once_and_two_daemons_twice() {
+        let member = |(sequence, incarnation, address): (u64, u128, &str)| Member {
+            sequence,
+            path: String::new(),
+            node: "n1".parse().unwrap(),
+            incarnation: proto::Incarnation::from_u128(incarnation),
+            address: address.to_owned(),
+            labels: BTreeMap::new(),
+            version: String::new(),
+            level: 1,
+            credentials: None,
+            tls: None,
+        };
+        let members = [(4, 1, "a"), (1, 1, "a"), (2, 2, "a"), (3, 1, "b")].map(member);
+        let listed: Vec<_> = latest_memberships(&members).iter().map(|member| member.sequence).collect();
+        assert_eq!(listed, [2, 3, 4]);
     }
 }
