@@ -257,7 +257,7 @@ impl Servers {
             biased;
             () = gate.closed() => {
                 if let Some(suppressed) = gate.warning_due() {
-                    tracing::warn!(from, suppressed, "closed a peer connection that did not come from a node of this cluster");
+                    tracing::warn!(from, suppressed, "closed a peer connection that could not be attributed to a node");
                 }
             }
             () = served => {}
