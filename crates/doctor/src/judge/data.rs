@@ -76,7 +76,8 @@ pub(crate) fn volume(volume: &Volume, keeper: Option<Keeper>) -> Report {
                 "data-full",
                 what,
                 "the disk can limit the task log to less than its budget, and submissions are rejected before it is full",
-                format!("lower tasks.log_bytes_budget, or {free_up}"),
+                // A lower budget does not help on a disk that is already full.
+                if severe { free_up.clone() } else { format!("lower tasks.log_bytes_budget, or {free_up}") },
             ),
             None => make(
                 "data-full",
