@@ -67,7 +67,7 @@ async fn a_group_of_followers_has_few_requests_in_progress() {
         let states = futures::future::join_all(followers.iter_mut().map(|follower| follower.next())).await;
         assert_eq!(states, vec![Ok(None); 100]);
     });
-    // One `sync` for each follower would have 2,900 bytes.
+    // Eight requests have about 450 bytes with a chroot. One `sync` for each follower would have at least 2,900.
     let sent = sent.await;
-    assert!(sent < 400, "{sent} bytes");
+    assert!(sent < 800, "{sent} bytes");
 }
