@@ -22,8 +22,8 @@ fn node(name: &str) -> NodeId {
 #[derive(Debug, Default)]
 struct OtherNode {
     is_unreachable: AtomicBool,
-    /// The identity under which this node has been replaced. The holder's copy of the roster has the old one.
-    new_identity: Mutex<Option<u32>>,
+    /// Whether n3 has joined. It is missing from the holder's copy of the roster, and responds at the address "n3".
+    has_n3: AtomicBool,
     /// Whether each request was binding.
     requests: Mutex<Vec<bool>>,
 }
@@ -31,17 +31,16 @@ struct OtherNode {
 impl Transport for OtherNode {
     fn promise<'a>(
         &'a self,
-        _: &'a str,
+        address: &'a str,
         request: PromiseRequest,
     ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
         self.requests.lock().push(request.is_binding);
-        let missing = self.new_identity.lock().filter(|it| request.asked.get(&node("n2")) != Some(it));
+        let is_missing = self.has_n3.load(Ordering::Relaxed) && !request.asked.contains_key(&node("n3"));
+        let missing = is_missing.then(|| (node("n3"), Peer { address: "n3".to_owned(), identity: 1 }));
         let response = PromiseResponse {
-            node: node("n2"),
+            node: node(if address.is_empty() { "n2" } else { address }),
             is_serving: false,
-            unasked: Peers::from_iter(
-                missing.map(|identity| (node("n2"), Peer { address: String::new(), identity })),
-            ),
+            unasked: Peers::from_iter(missing),
             answers: vec![Ok(proto::millis(FENCE)); request.subjects.len()],
         };
         let is_unreachable = self.is_unreachable.load(Ordering::Relaxed);
@@ -110,7 +109,7 @@ async fn only_a_request_that_follows_a_granted_one_omits_the_trial() {
 }
 
 #[tokio::test]
-async fn a_replaced_node_costs_one_renewal_and_then_one_more_trial() {
+async fn the_trial_after_a_renewal_includes_the_nodes_that_it_has_discovered() {
     let other = Arc::new(OtherNode::default());
     let handle = holder(Arc::clone(&other), &ManualClock::default());
     let rounds = async || {
@@ -119,7 +118,7 @@ async fn a_replaced_node_costs_one_renewal_and_then_one_more_trial() {
         std::mem::take(&mut *other.requests.lock())
     };
     assert_eq!(rounds().await, [false, true]);
-    *other.new_identity.lock() = Some(2);
-    assert_eq!(rounds().await, [true, false, true]);
-    assert_eq!(rounds().await, [false, false, true]);
+    other.has_n3.store(true, Ordering::Relaxed);
+    // The renewal reaches only n2. A single trial and the binding round then reach both nodes.
+    assert_eq!(rounds().await, [true, false, false, true, true]);
 }
