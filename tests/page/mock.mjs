@@ -14,7 +14,7 @@ import { scenes as plainScenes, task as newTask } from "./scenes.mjs";
 
 const scenes = { ...plainScenes, pipelines, archived };
 
-const FOLDER = new URL("../../crates/web/page/", import.meta.url);
+const FOLDER = new URL("../../crates/taskd/web/page/", import.meta.url);
 const TYPES = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
 const VISITS_MAX = 5_000; // tasks that one call may examine, as at a real leader
 const FAILED = ["failed", "dead", "timed_out", "lost"];

@@ -6,7 +6,7 @@ import { defineConfig, globalIgnores } from "eslint/config";
 import typescript from "typescript-eslint";
 
 // Paths are relative to the root of the repository, where ESLint runs.
-const PAGE_TYPES = "crates/web/types";
+const PAGE_TYPES = "crates/taskd/web/types";
 
 // Vendored files and files that predate these checks are excluded. Do not add new files to either list.
 const { exclude } = JSON.parse(readFileSync(`${PAGE_TYPES}/tsconfig.json`, "utf8"));
@@ -21,7 +21,7 @@ export default defineConfig(
   js.configs.recommended,
   typescript.configs.strict,
   // tsc reports undefined names, and it knows the browser's globals.
-  { files: ["crates/web/page/**/*.js"], rules: { "no-undef": "off" } },
+  { files: ["crates/taskd/web/page/**/*.js"], rules: { "no-undef": "off" } },
   {
     files: ["tests/page/**/*.mjs"],
     languageOptions: { globals: Object.fromEntries(PAGE_TEST_GLOBALS.map((name) => [name, "readonly"])) },

@@ -28,9 +28,9 @@ struct Ran {
 
 /// Runs them all, with the profile of the tests, and says of each bug who found it.
 pub fn run(workspace: &Workspace) -> Result<()> {
-    let bugs = bugs(&fs::read_to_string(workspace.root.join("crates/failpoints/src/bug.rs"))?);
+    let bugs = bugs(&fs::read_to_string(workspace.root.join("crates/support/failpoints/src/bug.rs"))?);
     if bugs.is_empty() {
-        bail!("crates/failpoints/src/bug.rs names no bug");
+        bail!("crates/support/failpoints/src/bug.rs names no bug");
     }
     let nextest = install::NEXTEST.ensure(workspace).context("the planted bugs need cargo-nextest")?;
     let mut command = tooling::shell::command(nextest);
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn the_bugs_are_read_from_the_source() {
-        let source = include_str!("../../../crates/failpoints/src/bug.rs");
+        let source = include_str!("../../../crates/support/failpoints/src/bug.rs");
         let bugs = bugs(source);
         assert!(bugs.len() >= 8 && bugs.contains(&"no-lease".to_owned()), "{bugs:?}");
         assert_eq!(bugs.len(), failpoints::Bug::EVERY.len());

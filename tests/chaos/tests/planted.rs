@@ -54,10 +54,8 @@ fn finders(texts: &BTreeMap<PathBuf, String>, bug: &str, variant: &str) -> Vec<P
 
 fn workspace() -> BTreeMap<PathBuf, String> {
     let mut paths = Vec::new();
-    let packages = ["crates", "tests"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
-    for package in packages.into_iter().flatten() {
-        for part in ["src", "tests"] {
-            let dir = package.as_ref().unwrap().path().join(part);
+    for package in tooling::workspace::Workspace::load().unwrap().packages {
+        for dir in ["src", "tests"].map(|part| package.folder.join(part)) {
             if dir.is_dir() {
                 sources(&dir, &mut paths);
             }
@@ -70,7 +68,7 @@ fn workspace() -> BTreeMap<PathBuf, String> {
 
 /// The variants as the source has them, since a list of them could have forgotten one.
 fn variants() -> Vec<String> {
-    let text = fs::read_to_string(root().join("crates/failpoints/src/bug.rs")).unwrap();
+    let text = fs::read_to_string(root().join("crates/support/failpoints/src/bug.rs")).unwrap();
     let body = text.split_once("bugs! {").unwrap().1.split_once("\n}").unwrap().0;
     let lines = body.lines().map(str::trim).filter(|line| !line.starts_with("//") && !line.is_empty());
     lines.map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../crates/access/tests/fuzz/access_file.rs"]
+#[path = "../../../crates/proto/access/tests/fuzz/access_file.rs"]
 mod access_file;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| access_file::check(input));

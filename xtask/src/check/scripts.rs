@@ -27,7 +27,7 @@ const TYPED_PYTHON: &[&str] = &["clients/python", "tests/workers"];
 const JAVASCRIPT: &[&str] = &[
     "clients/typescript/src",
     "clients/typescript/test",
-    "crates/web/page",
+    "crates/taskd/web/page",
     PAGE_TYPES,
     "tests/bench/scripts",
     "tests/conformance/interop/typescript",
@@ -38,7 +38,7 @@ const JAVASCRIPT: &[&str] = &[
     LINTERS,
 ];
 /// The type declarations of the web UI. Its `tsconfig.json` lists the files that tsc and ESLint skip.
-const PAGE_TYPES: &str = "crates/web/types";
+const PAGE_TYPES: &str = "crates/taskd/web/types";
 /// The pinned versions and the settings of both linters.
 const LINTERS: &str = "xtask/lint";
 

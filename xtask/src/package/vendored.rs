@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 /// The directory of the libraries, relative to the workspace.
-const DIRECTORY: &str = "crates/web/page/vendor";
+const DIRECTORY: &str = "crates/taskd/web/page/vendor";
 
 /// A copy of an npm package.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! The output of `taskd cluster status` on real nodes during faults: the messages, with their numbers masked, and whether their
-//! predictions hold. All messages are in `crates/diagnosis/src/snapshots`; these tests cover faults that are cheap to inject.
+//! predictions hold. All messages are in `crates/taskd/diagnosis/src/snapshots`; these tests cover faults that are cheap to inject.
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 

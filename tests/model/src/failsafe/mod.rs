@@ -13,7 +13,7 @@
 //!
 //! The model assumes the worst case for the existing fences: a lease lasts until the instant at which its session expires, and any
 //! member may be the leader at any step and continue its predecessor's countdown without delay. It omits clock drift, paused
-//! machines, failed disk writes and workers. `crates/promises/tests/rules.rs` tests the rules that only cause further denials.
+//! machines, failed disk writes and workers. `crates/failsafe/promises/tests/rules.rs` tests the rules that only cause further denials.
 
 mod catalog;
 mod driver;

@@ -1,0 +1,90 @@
+//! The endpoints under `/v1`. Each handler translates a request into a call of [`proto::api::Api`], and the response into the
+//! JSON that `taskd … -o json` prints.
+
+mod audit;
+mod cluster;
+mod config;
+mod decisions;
+#[cfg(test)]
+mod document;
+mod events;
+mod incidents;
+mod jobs;
+mod login;
+mod nodes;
+mod output;
+pub(crate) mod parse;
+mod schedules;
+mod submit;
+mod tasks;
+mod trends;
+mod vips;
+mod workers;
+
+use std::time::Duration;
+
+use axum::http::{HeaderValue, header};
+use axum::middleware;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(crate) use self::workers::long_poll_routes;
+
+/// The timeout for a read-only call.
+const READ_WITHIN: Duration = Duration::from_secs(10);
+/// The timeout for a call that changes state. It is longer than a failover takes.
+const WRITE_WITHIN: Duration = Duration::from_secs(20);
+
+/// The OpenAPI document. A test checks that it matches the handlers.
+const DOCUMENT: &str = include_str!("../../../../../docs/openapi.json");
+
+pub(crate) fn routes() -> Router {
+    Router::new()
+        .merge(audit::routes())
+        .merge(cluster::routes())
+        .merge(config::routes())
+        .merge(events::routes())
+        .merge(incidents::routes())
+        .merge(jobs::routes())
+        .merge(login::routes())
+        .merge(nodes::routes())
+        .merge(output::routes())
+        .merge(schedules::routes())
+        .merge(tasks::routes())
+        .merge(trends::routes())
+        .merge(vips::routes())
+        .merge(workers::routes())
+        .layer(middleware::map_response(uncached))
+        .route("/openapi.json", get(async || ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)))
+}
+
+/// Prevents browsers from caching responses.
+async fn uncached(mut response: Response) -> Response {
+    response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+/// A response in its stable JSON representation.
+#[derive(Clone, Debug)]
+struct Shown(Value);
+
+impl Shown {
+    fn new(answer: &impl Serialize) -> Self {
+        Self(view::json(answer))
+    }
+}
+
+impl IntoResponse for Shown {
+    fn into_response(self) -> Response {
+        Json(self.0).into_response()
+    }
+}
+
+/// The body of a request that has no options.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct Nothing {}
