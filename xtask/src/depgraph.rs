@@ -1,6 +1,7 @@
 //! The workspace's own dependency graph: a snapshot that has to be changed on purpose, and the rules it keeps.
 
 mod modules;
+mod subsystems;
 mod tokens;
 
 use std::collections::BTreeSet;
@@ -13,8 +14,8 @@ use crate::workspace::{Package, Workspace};
 
 const SNAPSHOT: &str = "xtask/depgraph.txt";
 
-/// Components side by side: data flows between them as values through `node`, never as imports.
-const SIBLINGS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
+/// The components that `node` runs.
+const COMPONENTS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
 /// The dispatcher and its parts, lowest layer first. A crate may depend only on lower layers.
 const DISPATCHER_LAYERS: [&[&str]; 4] =
     [&["attempts", "placement"], &["task-engine"], &["notices", "runs", "schedules"], &["dispatcher"]];
@@ -30,7 +31,8 @@ const ZOOKEEPER: &str = "zookeeper-client";
 
 /// Compares the graph with its snapshot, or writes the snapshot, and checks the rules.
 pub(crate) fn check(workspace: &Workspace, bless: bool) -> Result<()> {
-    let mut broken = violations(&workspace.packages);
+    let mut broken = subsystems::violations(&workspace.root, &workspace.packages);
+    broken.extend(violations(&workspace.packages));
     broken.extend(modules::violations(&workspace.packages)?);
     if !broken.is_empty() {
         bail!("the dependency rules are broken:\n  {}", broken.join("\n  "));
@@ -107,11 +109,6 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the dispatcher's parts are used only through the dispatcher"
             } else if layer(to).is_some() && !dev && dependency.features.iter().any(|it| it == "testing") {
                 "`testing` exposes private state, so it is only for dev-dependencies"
-            } else if from != to
-                && (SIBLINGS.contains(&from) || layer(from).is_some())
-                && SIBLINGS.contains(&to)
-            {
-                "siblings never import each other"
             } else if from == "runner" && to == "coord" {
                 "the runner knows no ZooKeeper"
             } else if to == ZOOKEEPER && from != "coord" {
@@ -144,7 +141,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the audit log depends on requests and responses, not on the components that serve them"
             } else if from == "diagnosis" && own.contains(to) && !dev && !["proto", "text"].contains(&to) {
                 "the diagnosis is without IO: the node passes it plain data"
-            } else if ["node-config", "tunnel"].contains(&from) && SIBLINGS.contains(&to) {
+            } else if ["node-config", "tunnel"].contains(&from) && COMPONENTS.contains(&to) {
                 "the doctor uses this crate without building the node's components"
             } else if to == "node-config" && !["cli", "doctor", "node", "tunnel"].contains(&from) && !proof {
                 "components get their own options from the node, not its configuration"
@@ -226,15 +223,12 @@ mod tests {
             ("quorum", "harness", Some("dev"), ""),
             ("xtask", "harness", None, ""),
             ("xtask", "chaos", None, "nothing depends on tests/"),
-            ("quorum", "runner", None, "siblings"),
-            ("dispatcher", "quorum", Some("dev"), "siblings"),
             ("task-engine", "runs", Some("dev"), "lower layers"),
             ("schedules", "notices", None, "lower layers"),
             ("runs", "dispatcher", Some("dev"), "lower layers"),
             ("placement", "task-engine", None, "lower layers"),
             ("runs", "task-engine", None, ""),
             ("node", "task-engine", None, "through the dispatcher"),
-            ("task-engine", "runner", None, "siblings"),
             ("runner", "coord", None, "knows no ZooKeeper"),
             ("quorum", ZOOKEEPER, Some("dev"), "only coord"),
             ("proto", "clock", None, "leaf"),
