@@ -216,8 +216,14 @@ mod tests {
 
         #[test]
         fn random_bytes_exhaust_no_memory(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let _ = Reader(&bytes[..]).bytes();
-            let _ = Reader(&bytes[..]).acl();
+            // Only this thread's allocations are counted, so concurrent tests have no effect.
+            let allocated = allocation_counter::measure(|| {
+                let _ = Reader(&bytes[..]).bytes();
+                let _ = Reader(&bytes[..]).nullable();
+                let _ = Reader(&bytes[..]).acl();
+            });
+            // Each call may reserve 4 KiB for one length that the input does not cover.
+            prop_assert!(allocated.bytes_total <= 16 * 1024, "{} bytes", allocated.bytes_total);
         }
     }
 
