@@ -10,12 +10,11 @@ use addresses::net::netlink::Netlink;
 
 use crate::{ADDRESSES, FOREIGN, link, namespace, there};
 
-/// The documented duration of the cleanup. The assertion adds `ROOM` for other tests on the machine.
-const PROMISED: Duration = Duration::from_millis(100);
-const ROOM: Duration = Duration::from_millis(900);
+/// The time limit for removing about 100 addresses. It allows for other tests, which compete for the kernel's netlink lock.
+const WITHIN: Duration = Duration::from_secs(1);
 
 #[tokio::test]
-async fn what_we_put_goes_within_a_tenth_of_a_second_and_the_rest_stays() {
+async fn our_addresses_are_removed_within_a_second_and_others_remain() {
     let Some(()) = namespace() else { return };
     let dir = tempfile::tempdir().unwrap();
     let entry = |address: &str| Entry {
@@ -46,9 +45,9 @@ async fn what_we_put_goes_within_a_tenth_of_a_second_and_the_rest_stays() {
 
     let db = LocalDb::open(dir.path()).await.unwrap();
     let kernel = Netlink::open().unwrap();
-    let cleaned = clean(&kernel, &db, PROMISED + ROOM).await.unwrap();
+    let cleaned = clean(&kernel, &db, WITHIN).await.unwrap();
     println!("{} addresses were gone after {:?}", cleaned.removed.len(), cleaned.took);
-    assert!(cleaned.took < PROMISED + ROOM, "{:?}", cleaned.took);
+    assert!(cleaned.took < WITHIN, "{:?}", cleaned.took);
     assert_eq!(cleaned.removed.len(), ADDRESSES.len() + many.len());
     let of = |address: &str| {
         let found = cleaned.removed.iter().find(|left| left.address.to_string() == address);
