@@ -21,19 +21,21 @@ async fn a_restarted_node_removes_its_old_session_nodes_and_leads_without_their_
     let control = nodes[0].view().control.clone().expect("it has a session");
     control.ensure(&layout.vip_term(&service)).await.unwrap();
     hold(&control, &vips).await;
+    // No node removes this ephemeral znode, so it exists for as long as the old session does.
+    let marker = ["/marker".to_owned()];
+    hold(&control, &marker).await;
     let [Node { quorum, dir, .. }] = nodes;
     // Like `kill -9`, except that the session keeps sending pings and would never expire.
     drop(quorum);
 
-    let started = Instant::now();
     let again = Node::start_in(options(&coordinator.hosts(), "n1", dir.path()), dir).await;
     again.handle.set_ready(Readiness::Ready);
     let nodes = [again];
     let (_, later) = leader(&nodes).await;
     assert!(later > epoch, "{later:?} after {epoch:?}");
-    assert!(started.elapsed() < crate::node::TIMEOUT, "it may have waited for the old session to expire");
     nodes[0].see("itself alone", |view| view.members.len() == 1 && view.candidates.len() == 1).await;
     let control = nodes[0].view().control.clone().expect("it has a session");
+    assert!(held(&control, &marker).await, "the node leads before its old session has expired");
     assert!(!held(&control, &vips).await, "it may take over from its own earlier life");
     assert!(
         control.exists(&layout.vip_term(&service)).await.unwrap().is_some(),
@@ -81,12 +83,13 @@ async fn a_foreign_or_wiped_cluster_is_refused_with_the_remedy() {
         let mut options = options(&coordinator.hosts(), "n1", dir.path());
         options.coord.root = root.into();
         options.expected_cluster = expected.map(proto::ClusterId::from_u128);
-        let started = Instant::now();
+        // A node that retries until the deadline cannot pass.
+        options.join_deadline = Duration::from_secs(3_600);
         let cancel = CancellationToken::new();
         let connected = Quorum::new(options).connect(cancel.clone()).await.unwrap();
         let handle = connected.handle();
-        let failure = connected.join(cancel).await.map(|_| ()).unwrap_err();
-        assert!(started.elapsed() < Duration::from_secs(5), "refused at once, not at the deadline");
+        let joined = tokio::time::timeout(PATIENCE, Box::pin(connected.join(cancel))).await;
+        let failure = joined.expect("the join fails before its deadline").map(|_| ()).unwrap_err();
         assert!(failure.is_foreign_cluster());
         let JoinFailure::Failed { source, .. } = failure else { panic!("{failure}") };
         assert!(source.to_string().contains(remedy), "{source}");

@@ -7,7 +7,7 @@ use harness::{Keeper, Zoo};
 use quorum::{JoinError, JoinFailure, Quorum};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Node, options};
+use crate::node::{Node, PATIENCE, options};
 
 /// No server listens on the other address, as with an ensemble member that is not set up yet.
 const LINES: &str = "link set lo up\naddress add 10.99.0.1/32 dev lo\naddress add 10.99.0.2/32 dev lo\n";
@@ -23,10 +23,12 @@ fn no_cluster_is_founded_in_one_of_several_servers() {
 
         let dir = tempfile::tempdir().unwrap();
         let cancel = CancellationToken::new();
-        let connected = Quorum::new(options(&both, "n1", dir.path())).connect(cancel.clone()).await.unwrap();
-        let started = tokio::time::Instant::now();
-        let failure = connected.join(cancel).await.map(|_| ()).unwrap_err();
-        assert!(started.elapsed() < Duration::from_secs(5), "said at once, not at the deadline");
+        let mut options = options(&both, "n1", dir.path());
+        // A node that retries until the deadline cannot pass.
+        options.join_deadline = Duration::from_secs(3_600);
+        let connected = Quorum::new(options).connect(cancel.clone()).await.unwrap();
+        let joined = tokio::time::timeout(PATIENCE, Box::pin(connected.join(cancel))).await;
+        let failure = joined.expect("the join fails before its deadline").map(|_| ()).unwrap_err();
         assert!(!failure.is_foreign_cluster(), "the node goes on trying");
         let advice = failure.barrier().unwrap();
         assert!(

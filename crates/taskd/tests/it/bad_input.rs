@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use crate::support::{Cluster, Node, NodeConfig, SOON, free_addresses, run, run_at};
 use harness::until;
@@ -46,7 +45,7 @@ async fn a_node_that_cannot_start_says_why() {
         let ran = run(&["serve", "--config", path.to_str().unwrap()]).await;
         ran.refused(code, &says);
         assert!(!ran.stderr.contains("panicked"), "{ran:?}");
-        assert!(ran.took < Duration::from_secs(5), "{ran:?}");
+        assert!(!ran.stderr.contains("connecting"), "the node exits before it contacts ZooKeeper: {ran:?}");
     }
     let (status, _) = first.stop().await;
     assert!(status.success(), "the first one was not disturbed: {status}");
@@ -119,8 +118,9 @@ async fn payloads_that_no_service_understands(cluster: &Cluster) {
     for (kind, payload) in [("sleep", "a while"), ("sleep", r#"{"ms": -1}"#)] {
         let ran = cluster.cli(&["task", "submit", "--wait", "--kind", kind, "--payload", payload]).await;
         assert_eq!(ran.code, 125, "{ran:?}");
-        assert!(ran.stderr.contains("failed") && !ran.stderr.contains("cannot read"), "{ran:?}");
-        assert!(ran.took < Duration::from_secs(4), "there is no output to wait for: {ran:?}");
+        assert!(ran.stderr.contains("failed"), "{ran:?}");
+        // The command prints this whenever its wait for the remaining output times out.
+        assert!(!ran.stderr.contains("cannot read"), "there is no output to wait for: {ran:?}");
     }
     let client = Client::connect(cluster.nodes[0].address.parse().unwrap()).await.unwrap();
     for payload in ["", "true", r#"{"argv": []}"#, r#"{"argv": ["true"], "user": "root"}"#] {
@@ -309,10 +309,11 @@ async fn two_nodes_of_one_name_are_told_apart_and_shown() {
 
 async fn refuses_to_join(node: &mut Node, says: &[&str]) {
     node.spawn();
-    let (status, took) = node.ended(SOON).await;
+    let (status, _) = node.ended(SOON).await;
     assert_eq!(status.code(), Some(78), "{}", node.log());
-    assert!(took < Duration::from_secs(10), "it took {took:?} to say so");
     let log = node.log();
+    let is_retry = |line: &str| line.contains("retrying") && says.iter().all(|text| line.contains(text));
+    assert!(!log.lines().any(is_retry), "the first rejection is final: {log}");
     let last = log.lines().last().unwrap_or_default();
     for text in says {
         assert!(last.contains(text), "the last line should say {text:?}: {last}");

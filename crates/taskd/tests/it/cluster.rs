@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::support::{Cluster, SOON, processes_with, run_at};
 use harness::until;
+use proto::runner::NODE_STOPPED;
 
 #[tokio::test]
 #[ignore = "long: CPU-intensive"]
@@ -259,23 +260,26 @@ async fn a_stopped_leader_passes_its_tasks_on(cluster: &mut Cluster) {
     assert!(moved > 0, "the tasks spread over all nodes");
     let (status, took) = cluster.node_mut(&leader).stop().await;
     assert!(status.success() && took < Duration::from_secs(5), "{status} after {took:?}");
-    let stopped = std::time::Instant::now();
     // The successor had read the log while the old leader was still dispatching.
     let next = cluster.leader(cluster.nodes.iter().find(|node| node.runs()).unwrap()).await.0;
     let log = cluster.node(&next).log();
     let replayed = log.lines().rfind(|line| line.contains("task log replayed"));
     assert!(replayed.is_some_and(|line| line.contains("warm=true")), "{next}: {replayed:?}");
     for id in &ids {
-        until("the task runs on another node", Duration::from_secs(5), async || {
+        let attempts = until("the task runs on another node", SOON, async || {
             let task = cluster.reaches(id, &["running"]).await;
             let attempts = task["attempts"].as_array().unwrap();
             let first = attempts[0]["node"] == *leader;
             assert!(task["attempt_count"].as_u64() <= Some(1 + u64::from(first)), "{task:#}");
-            (attempts.last().unwrap()["node"] != *leader).then_some(())
+            (attempts.last().unwrap()["node"] != *leader).then(|| attempts.clone())
         })
         .await;
+        // An attempt that is abandoned at the fence has a different reason.
+        for attempt in attempts.iter().filter(|attempt| attempt["node"] == *leader) {
+            let reason = attempt["end"]["lost"]["reason"].as_str().unwrap_or_default();
+            assert!(reason.starts_with(NODE_STOPPED) || reason.starts_with("never started"), "{attempt:#}");
+        }
     }
-    assert!(stopped.elapsed() < Duration::from_secs(5), "{:?}", stopped.elapsed());
     for id in &ids {
         assert_eq!(cluster.cli(&["task", "cancel", id]).await.code, 0);
         cluster.reaches(id, &["cancelled"]).await;

@@ -69,11 +69,12 @@ async fn a_quota_that_is_used_up_is_named_and_the_term_goes_on() {
     );
     assert_eq!(status["log"]["limit"], "quota_exceeded");
 
-    let refused = cluster.cli(&["task", "submit", "--", "true"]).await;
+    // A client that retries until its timeout cannot pass.
+    let refused = cluster.cli(&["task", "submit", "--submit-timeout", "1h", "--", "true"]).await;
     refused.refused(refused.code, &["a quota is exceeded", "nothing was changed"]);
-    assert!(refused.code != 0 && refused.took < Duration::from_secs(10), "{refused:?}");
-    let listed = cluster.cli(&["task", "list"]).await;
-    assert!(listed.code == 0 && listed.took < Duration::from_secs(10), "{listed:?}");
+    assert_ne!(refused.code, 0, "{refused:?}");
+    let listed = cluster.cli(&["task", "list", "-o", "json"]).await;
+    assert!(listed.code == 0 && listed.stdout.contains(&beside), "reads need no write: {listed:?}");
 
     // Wait past the fence of every node.
     tokio::time::sleep_until(fenced).await;

@@ -142,18 +142,18 @@ async fn a_service_is_applied_moved_drained_and_stopped() {
     cluster.orders(&["vip", "undrain", "n2"]).await;
 
     // A stopping node releases the service before it leaves, so its successor waits neither for the session nor for a grace
-    // period.
-    let since = Instant::now();
+    // period. This grace period exceeds the timeout of `held_by`.
+    let long_grace = "preferred = [\"n1\", \"n2\"]\ntakeover_grace = \"60s\"";
+    cluster.apply(&iscsi(long_grace)).await;
     let (status, _) = cluster.node_mut(&holder).stop().await;
     assert_eq!(status.code(), Some(0));
     let others: Vec<_> = ["n1", "n2", "n3"].into_iter().filter(|node| *node != holder).collect();
     let next = cluster.held_by(&others).await;
-    assert!(since.elapsed() < NOISE, "it took {:?}", since.elapsed());
     let log = cluster.node(&next).log();
     assert!(!log.contains("panicked"), "{log}");
 
     // A disabled service has no holder, which is not a fault.
-    let applied = cluster.apply(&iscsi("preferred = [\"n1\", \"n2\"]\nenabled = false")).await;
+    let applied = cluster.apply(&iscsi(&format!("{long_grace}\nenabled = false"))).await;
     assert_eq!(applied["changes"], serde_json::json!(["service iscsi: enabled true → false"]));
     until("nobody holds it", SOON, async || {
         let service = cluster.service("iscsi").await?;

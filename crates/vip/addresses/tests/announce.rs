@@ -88,10 +88,11 @@ fn a_kernel_that_has_the_address_answers_at_once_and_is_named() {
     let [v4, v6] = addresses();
     for (there, asked) in [(v4, vec![v4]), (v6, vec![v6]), (v6, vec![v4, v6]), (v4, vec![v6, v4])] {
         cable.give(&[there]);
-        let begun = Instant::now();
-        let answer = cable.near.enter(async || open().probe(&port(NEAR), &asked, patient()).await);
+        // A probe that reports the response only after its last request cannot pass.
+        let endless = ProbePolicy { count: u32::MAX, ..patient() };
+        let probe = async || tokio::time::timeout(SOON, open().probe(&port(NEAR), &asked, endless)).await;
+        let answer = cable.near.enter(probe).expect("the first response finishes the probe");
         assert_eq!(answer.unwrap(), Some(Foreign { address: there, mac: FAR }), "of {asked:?}");
-        assert!(begun.elapsed() < patient().takes() / 2, "not only at the end: {:?}", begun.elapsed());
         cable.far.ip(&format!("address flush dev eth1 to {there}\n"));
     }
 }

@@ -82,6 +82,8 @@ impl Directory {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use futures::FutureExt as _;
+
     use super::*;
 
     /// Set while the test's directory service hangs.
@@ -96,12 +98,11 @@ mod tests {
             User { complete: true, ..User::unnamed(id) }
         });
         let within = Duration::from_millis(100);
-        let began = Instant::now();
-        assert_eq!(directory.user(0, within).await, User::root());
+        assert_eq!(directory.user(0, within).now_or_never(), Some(User::root()));
+        assert_eq!(directory.user(7, within).await, User::unnamed(7));
         for _ in 0..100 {
-            assert_eq!(directory.user(7, within).await, User::unnamed(7));
+            assert_eq!(directory.user(7, within).now_or_never(), Some(User::unnamed(7)), "no second wait");
         }
-        assert!(began.elapsed() < within * 50, "nobody waits again: {:?}", began.elapsed());
         assert!(directory.user(8, Duration::from_secs(30)).await.complete, "another thread is free");
         HANGS.store(false, Ordering::Relaxed);
         let late = async {
