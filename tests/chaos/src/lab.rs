@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use harness::cluster::{Host, Service, Settings};
+use harness::cluster::{Host, Kind, Service, Settings};
 use harness::{Client, Interrupt, Network};
 
 use crate::history::{Life, Timing};
@@ -31,6 +31,44 @@ const STALE_READS: Duration = Duration::from_secs(3);
 /// Names and addresses of hosts.
 type Hosts = [(String, Ipv4Addr)];
 
+/// Returns the hosts of the coordination servers (`z1`, …) and of the nodes (`n1`, …).
+pub(crate) fn hosts(servers: u8, nodes: u8) -> [Vec<(String, Ipv4Addr)>; 2] {
+    [("z", servers, 10), ("n", nodes, 20)].map(|(prefix, count, from)| {
+        (1..=count).map(|n| (format!("{prefix}{n}"), Ipv4Addr::new(10, 99, 0, from + n))).collect()
+    })
+}
+
+/// Prepares a coordination service on `hosts`, queried from [`PEOPLE`]. Does not start it.
+pub(crate) fn prepare_service(
+    net: &Arc<Network>,
+    dir: &Path,
+    hosts: &Hosts,
+    program: &Program,
+    kind: Kind,
+    settings: Settings,
+) -> Result<Service> {
+    let places: Vec<_> = hosts
+        .iter()
+        .map(|(name, ip)| (Host::on(net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT)))
+        .collect();
+    Service::prepare(kind, &program.taskd, dir, &places, Host::on(net, PEOPLE), settings)
+}
+
+/// Prepares a node on each of `hosts`. Does not start them.
+pub(crate) fn prepare_nodes(
+    net: &Arc<Network>,
+    dir: &Path,
+    hosts: &Hosts,
+    program: &Program,
+    service: &Service,
+    timing: Timing,
+) -> Result<Vec<Node>> {
+    let prepare = |host: &(String, Ipv4Addr)| {
+        Node::prepare(dir, program, host, Host::on(net, &host.0), service.hosts(), timing)
+    };
+    hosts.iter().map(prepare).collect()
+}
+
 /// Processes of a cluster, and a client of its nodes.
 #[derive(Debug)]
 pub(crate) struct Started {
@@ -51,16 +89,10 @@ impl Started {
         interrupt: &Interrupt,
     ) -> Result<Self> {
         let people = Host::on(net, PEOPLE);
-        let places =
-            hosts.0.iter().map(|(name, ip)| (Host::on(net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT)));
         let settings = Settings { tick: timing.tick, sync_limit, heap_mib: 128, ..Settings::DEFAULT };
-        let mut servers = Service::zookeeper(dir, &places.collect::<Vec<_>>(), people.clone(), settings)?;
+        let mut servers = prepare_service(net, dir, hosts.0, program, Kind::ZooKeeper, settings)?;
         servers.start(interrupt)?;
-        let nodes = hosts
-            .1
-            .iter()
-            .map(|node| Node::prepare(dir, program, node, Host::on(net, &node.0), servers.hosts(), timing));
-        let mut nodes = nodes.collect::<Result<Vec<_>>>()?;
+        let mut nodes = prepare_nodes(net, dir, hosts.1, program, &servers, timing)?;
         nodes.iter_mut().try_for_each(Node::start)?;
         let client =
             people.client(&program.taskd, nodes.iter().map(|node| node.listen().to_owned()).collect(), LOOK);
@@ -101,10 +133,7 @@ impl Lab {
         timing: Timing,
         interrupt: &Interrupt,
     ) -> Result<Self> {
-        let hosts = |prefix: &str, from: u8| -> Vec<(String, Ipv4Addr)> {
-            (1..=3).map(|n| (format!("{prefix}{n}"), Ipv4Addr::new(10, 99, 0, from + n))).collect()
-        };
-        let (servers, nodes) = (hosts("z", 10), hosts("n", 20));
+        let [servers, nodes] = hosts(3, 3);
         let mut all = [servers.clone(), nodes.clone()].concat();
         all.push((PEOPLE.to_owned(), PEOPLE_ADDRESS));
         let net = Arc::new(Network::create(number, &all)?);

@@ -3,21 +3,20 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
-use std::net::SocketAddrV4;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use harness::cluster::{Host, Kind, NodeConfig, Service, Settings};
+use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Interrupt, process};
 use nix::sys::stat::Mode;
 use serde_json::{Value, json};
 
 use super::machines::Machine;
 use super::plan::NEW_NODE;
-use crate::lab::{PEOPLE, ZOOKEEPER_PORT};
-use crate::node::{Node, Program};
+use crate::lab::{PEOPLE, prepare_nodes, prepare_service};
+use crate::node::Program;
 use crate::progress::SCRIPT;
 use crate::tasks::{self, Evidence, Job, Lost, Report, View, facts};
 use crate::time::{between, boot_ns};
@@ -68,22 +67,14 @@ impl Site {
         let program = Program { faketime: None, holds_addresses: true, ..program.clone() };
         let (net, timing) = (&ground.net, crate::vips::DEFAULT);
         let people = Host::on(net, PEOPLE);
-        let places = ground.servers.iter();
-        let places: Vec<_> =
-            places.map(|(name, ip)| (Host::on(net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT))).collect();
-        let mut servers = match kind {
-            Kind::Keeper => Service::keeper(&program.taskd, dir, &places[0], people.clone()),
-            Kind::ZooKeeper => Service::zookeeper(dir, &places, people.clone(), Settings::DEFAULT)?,
-        };
+        let mut servers = prepare_service(net, dir, &ground.servers, &program, kind, Settings::DEFAULT)?;
         servers.start(interrupt)?;
         net.ip("net", "link add br2 type bridge\nlink set br2 up\n")?;
-        let (mut nodes, mut machines) = (Vec::new(), Vec::new());
-        for host in &ground.nodes {
-            let mut node =
-                Node::prepare(dir, &program, host, Host::on(net, &host.0), servers.hosts(), timing)?;
+        let mut nodes = prepare_nodes(net, dir, &ground.nodes, &program, &servers, timing)?;
+        let mut machines = Vec::new();
+        for node in &mut nodes {
             node.configure(configure)?;
-            machines.push(Machine::prepare(&mut node, dir)?);
-            nodes.push(node);
+            machines.push(Machine::prepare(node, dir)?);
         }
         let addresses = nodes[..NEW_NODE].iter().map(|node| node.listen().to_owned()).collect();
         let client = people.client(&program.taskd, addresses, WITHIN);

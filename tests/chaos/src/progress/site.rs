@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use harness::cluster::{Host, RunDir, Service, Settings};
+use harness::cluster::{Host, Kind, RunDir, Service, Settings};
 use harness::{Interrupt, Network};
 
 use super::Options;
@@ -42,11 +42,9 @@ impl Site {
         let address = SocketAddrV4::new(network::address(Peer::ZooKeeper), ZOOKEEPER_PORT);
         let (place, client) =
             ((Host::on(&net, Peer::ZooKeeper.name()), address), Host::on(&net, Peer::Client.name()));
-        let service = if options.keeper {
-            Service::keeper(&options.taskd, dir.path(), &place, client)
-        } else {
-            Service::zookeeper(dir.path(), &[place], client, Settings { heap_mib: 128, ..Settings::DEFAULT })?
-        };
+        let kind = if options.keeper { Kind::Keeper } else { Kind::ZooKeeper };
+        let settings = Settings { heap_mib: 128, ..Settings::DEFAULT };
+        let service = Service::prepare(kind, &options.taskd, dir.path(), &[place], client, settings)?;
         let mut site = Self { service, net, disk, dir };
         site.service.start(interrupt)?;
         Ok(site)

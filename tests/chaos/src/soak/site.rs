@@ -1,7 +1,7 @@
 //! The cluster: its configuration, its upgrade, and the operations on its nodes.
 
 use std::fs::{self, File, Permissions};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use harness::cluster::{Host, NodeConfig, Service, Settings};
+use harness::cluster::{Host, Kind, NodeConfig, Settings};
 use harness::{Client, Interrupt, process};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::journal::Journal;
 use crate::history::STOP_MAX;
-use crate::lab::{Lab, PEOPLE, ZOOKEEPER_PORT};
+use crate::lab::{Lab, PEOPLE, prepare_nodes, prepare_service};
 use crate::lateness::{Lateness, Pass};
-use crate::node::{Node, Program};
+use crate::node::Program;
 use crate::noise::Noise;
 use crate::pace;
 use crate::time::boot_ns;
@@ -84,10 +84,8 @@ impl Site {
         let ports = ground.nodes.iter().map(|(name, _)| format!("link set {name}s nomaster\n"));
         net.ip("net", &ports.collect::<String>())?;
         let people = Host::on(&net, PEOPLE);
-        let places = ground.servers.iter();
-        let places: Vec<_> =
-            places.map(|(name, ip)| (Host::on(&net, name), SocketAddrV4::new(*ip, ZOOKEEPER_PORT))).collect();
-        let mut servers = Service::zookeeper(dir, &places, people.clone(), Settings::DEFAULT)?;
+        let mut servers =
+            prepare_service(&net, dir, &ground.servers, program, Kind::ZooKeeper, Settings::DEFAULT)?;
         servers.spawn()?;
         let old =
             Program { taskd: unpack(packed, &dir.join("programs"))?, faketime: None, ..program.clone() };
@@ -98,14 +96,12 @@ impl Site {
         fs::create_dir(dir.join("archive"))?;
         servers.start(interrupt)?;
 
-        let mut nodes = Vec::new();
-        for host in &ground.nodes {
-            let mut node = Node::prepare(dir, &old, host, Host::on(&net, &host.0), servers.hosts(), DEFAULT)?;
+        let mut nodes = prepare_nodes(&net, dir, &ground.nodes, &old, &servers, DEFAULT)?;
+        for node in &mut nodes {
             node.configure(&|config| configure(config, dir))?;
             node.configure(&|config| limit_retention(config, dir, archive_age))?;
             node.disable_failpoints();
             node.start()?;
-            nodes.push(node);
         }
         let command_line = dir.join("programs/client");
         fs::hard_link(&old.taskd, &command_line)?;

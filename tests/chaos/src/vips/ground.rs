@@ -8,7 +8,7 @@ use anyhow::Result;
 use harness::Network;
 
 use super::arp::Mac;
-use crate::lab::PEOPLE;
+use crate::lab::{PEOPLE, hosts};
 
 /// Asks the addresses as a user would.
 pub(crate) const CLIENT: &str = "client";
@@ -43,10 +43,7 @@ pub(crate) struct Ground {
 
 impl Ground {
     pub(crate) fn create(number: usize, nodes: u8, servers: u8) -> Result<Self> {
-        let hosts = |prefix: &str, count: u8, from: u8| -> Vec<(String, Ipv4Addr)> {
-            (1..=count).map(|n| (format!("{prefix}{n}"), Ipv4Addr::new(10, 99, 0, from + n))).collect()
-        };
-        let (servers, nodes) = (hosts("z", servers, 10), hosts("n", nodes, 20));
+        let [servers, nodes] = hosts(servers, nodes);
         let others: Vec<_> =
             [PEOPLE, CLIENT, OBSERVER, FOREIGN].map(str::to_owned).into_iter().zip(96..).collect();
         let mut all = [servers.clone(), nodes.clone()].concat();

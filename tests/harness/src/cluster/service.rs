@@ -142,10 +142,24 @@ impl Service {
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, free_ports(Ipv4Addr::LOCALHOST, 1)?);
         // ZooKeeper keeps up to three copies of the task log's segments in memory.
         let settings = Settings { heap_mib: 512, is_optimized: true, ..Settings::DEFAULT };
-        if kind == Kind::ZooKeeper {
-            return Self::zookeeper(dir, &[(Host::Loopback, address)], Host::Loopback, settings);
+        Self::prepare(kind, taskd, dir, &[(Host::Loopback, address)], Host::Loopback, settings)
+    }
+
+    /// Prepares [ZooKeeper](Self::zookeeper) at all `places`, or a [keeper](Self::keeper) at the first. A keeper ignores `settings`.
+    pub fn prepare(
+        kind: Kind,
+        taskd: &Path,
+        dir: &Path,
+        places: &[(Host, SocketAddrV4)],
+        from: Host,
+        settings: Settings,
+    ) -> Result<Self> {
+        match kind {
+            Kind::Keeper => {
+                Ok(Self::keeper(taskd, dir, places.first().context("the keeper has no host")?, from))
+            }
+            Kind::ZooKeeper => Self::zookeeper(dir, places, from, settings),
         }
-        Ok(Self::keeper(taskd, dir, &(Host::Loopback, address), Host::Loopback))
     }
 
     /// Prepares a keeper with ZooKeeper's default timing at `place`, queried from the host `from`. Does not start it.
