@@ -280,7 +280,7 @@ fn every_method_detects_a_bind_mount_or_fails() {
 fn an_unresponsive_file_system_is_not_queried() {
     let Some(scene) = Scene::with_mounts() else { return };
     let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
-        return eprintln!("skipped: this machine has no FUSE");
+        return harness::skip("this machine has no FUSE");
     };
     // Nothing reads the device, so every request to this file system blocks.
     let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
@@ -296,7 +296,7 @@ fn immutable_files_are_left_and_the_report_is_bounded() {
         let path = scene.tree.join(format!("locked/line\n{index}"));
         write(&path);
         if rustix::fs::ioctl_setflags(File::open(path).unwrap(), IFlags::IMMUTABLE).is_err() {
-            return eprintln!("skipped: tmpfs has no immutable files on this kernel");
+            return harness::skip("tmpfs has no immutable files on this kernel");
         }
     }
     let report = scene.remove();

@@ -169,7 +169,7 @@ async fn unresponsive_mounts_do_not_stop_a_boot() {
     for target in &targets {
         // Nothing reads the device, so every request to the file system blocks.
         let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
-            return eprintln!("skipped: this machine has no FUSE");
+            return harness::skip("this machine has no FUSE");
         };
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
         fs::create_dir_all(target).unwrap();

@@ -42,6 +42,9 @@ async fn a_command_reads_its_inputs_and_returns_only_a_valid_result() {
     // The task's user, and the permissions of the data directory.
     let setups = [(None, 0o700), (Some("nobody"), 0o711), (Some("nobody"), 0o700)];
     let is_root = nix::unistd::geteuid().is_root();
+    if !is_root {
+        harness::skip("the cases with another user require root");
+    }
     for (user, mode) in setups.into_iter().filter(|(user, _)| is_root || user.is_none()) {
         let (dir, link) = (tempfile::tempdir().unwrap(), Link::new());
         fs::set_permissions(dir.path(), Permissions::from_mode(mode)).unwrap();

@@ -105,6 +105,8 @@ async fn real_time_signals_are_handled_like_any_other() {
             )
             .await;
             assert_eq!(node.link.end_of(attempt(1)).await, SUCCESS, "the init ignores them");
+        } else if mode == Mode::Namespace {
+            harness::skip("the case with a PID namespace requires root");
         }
         node.stop().await;
     }

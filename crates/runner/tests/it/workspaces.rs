@@ -114,7 +114,7 @@ async fn an_unusable_record_neither_replaces_a_failure_nor_hides_the_files_from_
 #[tokio::test]
 async fn the_users_of_a_run_share_its_workspace_and_others_cannot_enter_it() {
     if !nix::unistd::geteuid().is_root() {
-        return;
+        return harness::skip("running tasks as other users requires root");
     }
     // With the second mode, the users reach the workspace only through a descriptor.
     for mode in [0o711, 0o700] {

@@ -250,7 +250,7 @@ mod tests {
     #[tokio::test]
     async fn submitters_wait_until_their_commands_are_not_roots() {
         if !nix::unistd::geteuid().is_root() {
-            return;
+            return harness::skip("only a node that runs as root runs commands as root");
         }
         let dir = tempfile::tempdir().unwrap();
         let mut running = config(&dir, VipBackend::Off);

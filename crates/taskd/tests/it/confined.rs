@@ -386,7 +386,12 @@ async fn a_secret_reaches_its_command_and_nothing_else() {
     fs::write(secrets.join(".new"), format!("{VALUE}\n")).unwrap();
     set_mode(&secrets.join(".new"), 0o600);
     fs::rename(secrets.join(".new"), secrets.join("vault-db")).unwrap();
-    let users: &[&[&str]] = if geteuid().is_root() { &[&[], &["--user", "nobody"]] } else { &[&[]] };
+    let users: &[&[&str]] = if geteuid().is_root() {
+        &[&[], &["--user", "nobody"]]
+    } else {
+        harness::skip("the cases with another user require root");
+        &[&[]]
+    };
     for options in users {
         let check =
             r#"[ "$DB_PASSWORD" = correct-horse"-battery" ] && echo "it has ${#DB_PASSWORD} characters""#;

@@ -21,7 +21,7 @@ impl Container {
     /// Starts a node with additional `flags`. `None` without root.
     fn start(flags: &[&str]) -> Option<Self> {
         if !geteuid().is_root() {
-            eprintln!("skipped: a PID namespace requires root");
+            harness::skip("a PID namespace requires root");
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -170,6 +170,11 @@ async fn a_command_gets_what_it_was_promised_and_no_more() {
     if geteuid().is_root() {
         let text = output(&cluster, &as_nobody, "id -un; id -G | wc -w; touch mine && ls; ulimit -n").await;
         assert_eq!(text.lines().map(str::trim).collect::<Vec<_>>(), ["nobody", "1", "mine", "99"]);
+        // Root may raise its limits, so the check above that they are binding needs another user.
+        let text = output(&cluster, &as_nobody, "ulimit -n 100 2>/dev/null || echo held").await;
+        assert_eq!(text.trim(), "held");
+    } else {
+        harness::skip("the cases with another user require root");
     }
     let refused = cluster.submit(&["--user", "daemon", "--", "true"]).await;
     let ended = cluster.reaches(&refused, &["failed"]).await;

@@ -534,6 +534,8 @@ async fn without_an_address_a_client_finds_the_node_of_its_machine() {
     if nix::unistd::geteuid().is_root() {
         std::os::unix::fs::chown(dir.path(), Some(1), None).unwrap();
         assert_eq!(own_node(&path).await, PORT, "another user could put a socket there");
+    } else {
+        harness::skip("the case with another user requires root");
     }
     drop(listener);
 }

@@ -16,6 +16,7 @@ const ADA: u32 = 4_001;
 /// Starts a node that allows eight open connections and eight handshakes. `None` if this process cannot switch users.
 async fn node_with_eight_places() -> Option<(TempDir, JoinSet<()>)> {
     if !geteuid().is_root() {
+        harness::skip("connecting as another user requires root");
         return None;
     }
     let dir = tempfile::tempdir().unwrap();
