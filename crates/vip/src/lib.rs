@@ -26,7 +26,7 @@
 //! # The life of a virtual IP
 //!
 //! 1. `taskd config apply` sends the text to any node. That node checks it, and writes it with a new revision, if the stored
-//!    revision is still the one that was compared ([`store`]). Every node follows it.
+//!    revision is still the one that was compared ([`config_store`]). Every node follows it.
 //! 2. The leader's `placer` reads each node's report, and writes an *assignment*: an ordered list of nodes, fenced by its epoch.
 //!    The assignment determines which node takes the service, but not when.
 //! 3. The first node of the list that can hold the service creates the ephemeral `holder` and marks the service's `term` as held,

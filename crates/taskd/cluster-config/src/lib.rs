@@ -8,9 +8,9 @@
 //!                     └─────write──► text                   sections for manually added schedules and quotas
 //! ```
 //!
-//! `vip` parses `[service.NAME]`, and also stores the text with its revisions. `notify` parses `[notify.NAME]`. This crate parses
-//! `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]`. The keys of the last two are the flags of `taskd schedule add` and
-//! `taskd quota set`.
+//! `config-store` stores the text with its revisions. `vip` parses `[service.NAME]`, and `notify` parses `[notify.NAME]`. This
+//! crate parses `[job.NAME]`, `[schedule.NAME]` and `[quota.KIND]`. The keys of the last two are the flags of `taskd schedule add`
+//! and `taskd quota set`.
 //!
 //! **Invariant:** [`write_schedule`] writes every key that [`parse`] reads, so that a schedule survives a round trip.
 
@@ -30,6 +30,7 @@ mod write;
 
 use std::collections::BTreeMap;
 
+pub use config_store::TEXT_BYTES_MAX;
 pub use diff::diff;
 pub use files::{Combined, File};
 use proto::config::Workload;
@@ -37,7 +38,6 @@ use proto::level;
 use proto::notify::Condition;
 pub use schedule::REBOOT_WITH_JOB;
 pub use sections::{ConfigErrors, Problem};
-pub use vip::config::TEXT_BYTES_MAX;
 pub use write::{write_quota, write_schedule};
 
 /// Parsed configuration of a cluster.

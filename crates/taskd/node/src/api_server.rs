@@ -11,6 +11,7 @@ mod history;
 mod leadership;
 mod restricted;
 mod rollback;
+mod stores;
 mod sync;
 mod upgrade;
 mod vips;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clock::SharedClock;
+use config_store::{ConfigStore, OwnedConfig};
 use coord::{Layout, Link};
 use dispatcher::Configuration;
 use failpoints::Failpoints;
@@ -24,7 +25,6 @@ use proto::config::ConfigRevision;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use vip::store::{OwnedConfig, Store};
 
 use crate::node_state::StateWatch;
 
@@ -219,7 +219,7 @@ impl Settler {
     }
 
     async fn configure(&self, term: &Term, again: bool) -> Result<Vec<String>, ApiError> {
-        let store = Store::new(term.link.clone(), self.layout.clone(), Arc::clone(&self.clock));
+        let store = ConfigStore::new(term.link.clone(), self.layout.clone());
         let found = store.owned_config().await;
         let OwnedConfig { config, owner } = found.map_err(|error| not_done(&error.to_string()))?;
         // Manually deleting the configuration from ZooKeeper must not remove the objects that it defined.

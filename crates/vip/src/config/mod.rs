@@ -31,6 +31,7 @@ use proto::NodeId;
 use proto::vip::ServiceName;
 use serde::{Deserialize, Serialize};
 
+pub use config_store::TEXT_BYTES_MAX;
 pub use diff::{Change, Moved, diff, moved};
 pub use findings::{Findings, check};
 pub(crate) use hook::HOOKS_MAX;
@@ -39,8 +40,6 @@ pub use level::third_level_feature;
 pub use parse::{parse, take};
 pub use route::Route;
 pub use sections::{ConfigErrors, Problem};
-
-pub use crate::store::TEXT_BYTES_MAX;
 
 /// Alias of [`Findings`], for compatibility with code that was written for the first release.
 #[doc(no_inline)]

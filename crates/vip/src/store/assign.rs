@@ -1,10 +1,10 @@
 //! The leader's writes: assigning a service, and removing one that is no longer configured.
 
+use config_store::error::{CONTENDED_MAX, stale};
 use coord::{Mode, Op, ReadBack, Term as Leading, Undo, Write, WriteError};
 use proto::NodeId;
 use proto::vip::ServiceName;
 
-use super::error::{CONTENDED_MAX, stale};
 use super::{Assignment, Garbage, ReadError, Store, StoreError, Term, document};
 
 /// Error of a write that only the leader may make. Unless stated otherwise, the write may have succeeded.

@@ -6,10 +6,10 @@ use coord::{Node, SessionId};
 use proto::placing::NODE_LABEL;
 use proto::vip::{Backend, ConfigText, Drained, NodeReport, ServiceName};
 use proto::{Incarnation, NodeId};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use super::{Assignment, Holder, OwnedConfig, Term};
+use super::{Assignment, Garbage, Holder, Term};
 
 /// Upper bound on a document, in bytes. The configuration has a limit of its own.
 pub const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
@@ -28,16 +28,6 @@ pub struct Found<T> {
     pub mark: i64,
     /// Session that owns the document if it is ephemeral, or `None` if it is persistent.
     pub owner: Option<SessionId>,
-}
-
-/// Document that exists but cannot be decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read {path}: {reason}")]
-pub struct Garbage {
-    /// Path of the document in the coordination service.
-    pub path: String,
-    /// The reason why the document cannot be decoded, with a hint.
-    pub reason: String,
 }
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -128,53 +118,10 @@ pub(super) fn drained(path: &str, node: Option<&Node>) -> Document<BTreeMap<Node
     found(path, node, value)
 }
 
-/// First line of the configuration's document. The text follows unescaped, since escaping could make it too large for a request.
-#[derive(Serialize, Deserialize)]
-struct Header {
-    revision: u64,
-    applied_ms: u64,
-    by: Option<NodeId>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    owner: Option<Box<str>>,
-}
-
-pub(super) fn encode_config(config: &ConfigText, owner: Option<&str>) -> Vec<u8> {
-    let ConfigText { revision, applied_ms, by, text } = config;
-    let (by, owner) = (by.clone(), owner.map(Into::into));
-    let mut bytes = encode(&Header { revision: *revision, applied_ms: *applied_ms, by, owner });
-    bytes.push(b'\n');
-    bytes.extend_from_slice(text.as_bytes());
-    bytes
-}
-
 /// Decodes the cluster's configuration. An empty document means that none was applied yet, which counts as revision 0.
 pub(super) fn config(path: &str, node: Option<&Node>) -> Document<ConfigText> {
     let Some(node) = node else { return Ok(None) };
-    found(path, node, decode_config(&node.data).map(|owned| owned.config))
-}
-
-/// Returns the revision in the znode of the cluster configuration: 0 if none was ever applied, and `None` if the znode is corrupt.
-pub fn config_revision(node: Option<&Node>) -> Option<u64> {
-    node.map_or(Some(0), |node| decode_config(&node.data).ok().map(|owned| owned.config.revision))
-}
-
-/// Decodes the cluster's configuration with its owner, like [`config`].
-pub(super) fn owned_config(path: &str, node: Option<&Node>) -> Document<OwnedConfig> {
-    let Some(node) = node else { return Ok(None) };
-    found(path, node, decode_config(&node.data))
-}
-
-fn decode_config(data: &[u8]) -> Result<OwnedConfig, String> {
-    if data.is_empty() {
-        let config = ConfigText { revision: 0, applied_ms: 0, by: None, text: String::new() };
-        return Ok(OwnedConfig { config, owner: None });
-    }
-    let text = std::str::from_utf8(data).map_err(|error| error.to_string())?;
-    let (header, text) = text.split_once('\n').ok_or("the header line is not terminated")?;
-    let header: Header =
-        serde_json::from_str(header).map_err(|error| format!("invalid header line: {error}"))?;
-    let Header { revision, applied_ms, by, owner } = header;
-    Ok(OwnedConfig { config: ConfigText { revision, applied_ms, by, text: text.to_owned() }, owner })
+    found(path, node, Ok(config_store::decode(path, &node.data)?.config))
 }
 
 #[cfg(test)]
@@ -229,13 +176,6 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn any_text_is_kept_as_it_is(text in ".{0,200}", revision: u64, applied_ms: u64) {
-            let config = ConfigText { revision, applied_ms, by: "n1".parse().ok(), text };
-            let before = OwnedConfig { config, owner: (revision % 2 == 0).then(|| "user:ada".into()) };
-            prop_assert_eq!(decode_config(&encode_config(&before.config, before.owner.as_deref())), Ok(before));
-        }
-
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let web = "web".parse().expect("a service's name");

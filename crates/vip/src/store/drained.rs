@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use config_store::error::{CONTENDED_MAX, stale};
 use coord::{Op, ReadBack, Undo, Write};
 use proto::NodeId;
 use proto::vip::Drained;
 
-use super::error::{CONTENDED_MAX, stale};
 use super::{DOCUMENT_BYTES_MAX, ReadError, Store, StoreError, document};
 
 /// Upper bound on the nodes that are drained at the same time, including names that no node has.

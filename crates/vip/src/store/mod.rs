@@ -1,7 +1,6 @@
 //! Documents of the virtual IPs in the coordination service.
 //!
 //! ```text
-//! <root>/config                      the applied configuration; children: earlier revisions
 //! <root>/drained                     drained nodes, which hold no service
 //! <root>/vip-nodes/<node>            ephemeral: report of a node (proto::vip::NodeReport)
 //! <root>/vips/<service>/assignment   nodes that should hold the service, in order; written by the leader, fenced by its epoch
@@ -10,23 +9,22 @@
 //! ```
 //!
 //! [`Store`] reads and writes the documents on one session, [`Followers`] delivers their changes. Everything works without a
-//! leader, except assigning and removing services: these are fenced by the leader's term.
+//! leader, except assigning and removing services: these are fenced by the leader's term. [`Followers`] also delivers the
+//! cluster configuration, which [`config_store`] stores.
 //!
 //! An unreadable document is reported as [`Garbage`] with its path, and affects nothing else. There are two exceptions. An
 //! unreadable term counts as [`Term::Unknown`], which the next take repairs. A node with an unreadable report counts as present,
 //! and unable to hold anything.
 
 mod document;
-pub use document::{DOCUMENT_BYTES_MAX, Document, Found, Garbage, config_revision};
+pub use document::{DOCUMENT_BYTES_MAX, Document, Found};
 
-mod config_text;
-pub use config_text::{Apply, ApplyError, HISTORY_MAX, OwnedConfig, TEXT_BYTES_MAX};
+mod compat;
+pub use config_store::error::{Garbage, ReadError, StoreError};
+pub use config_store::{Apply, ApplyError, HISTORY_MAX, OwnedConfig, TEXT_BYTES_MAX};
 
 mod drained;
 pub use drained::DRAINED_MAX;
-
-mod error;
-pub use error::{ReadError, StoreError};
 
 mod report;
 

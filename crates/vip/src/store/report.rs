@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use config_store::error::{CONTENDED_MAX, stale};
 use coord::{CallFailure, Mode, Op, ReadBack, Undo, Write, WriteError};
 use proto::NodeId;
 use proto::vip::NodeReport;
 
-use super::error::{CONTENDED_MAX, stale};
 use super::{DOCUMENT_BYTES_MAX, Garbage, ReadError, Store, StoreError, document};
 
 impl Store {

@@ -1,10 +1,10 @@
 //! Taking a service again in a new session, if no other node has taken it in between.
 
+use config_store::error::{CONTENDED_MAX, stale};
 use coord::{Mode, Op, ReadBack, Undo, Write, WriteError};
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::error::{CONTENDED_MAX, stale};
 use super::{Holder, ReadError, Refusal, Store, TakeError, Taken, Term, document};
 
 /// The content of `term` after a tenure was resumed. It keeps the ID of the take, so that the holder recognizes its term even if

@@ -32,7 +32,6 @@ use proto::NodeId;
 use proto::vip::ServiceName;
 use uuid::Uuid;
 
-use super::error::refused;
 use super::{Holder, ReadError, Store, StoreError, Term, document};
 
 /// The parameters of a request to take a service.
@@ -330,4 +329,12 @@ fn refusal(op: usize, reason: Rejection) -> TakeError {
         _ => return TakeError::Failed(reason),
     };
     TakeError::Refused(refusal)
+}
+
+/// Returns the path of the operation for which a write was rejected.
+fn refused<'a>(ops: &'a [Op], error: &WriteError) -> Option<&'a str> {
+    match error {
+        WriteError::Rejected { op, .. } => ops.get(*op).map(Op::path),
+        WriteError::Unknown | WriteError::Ended(_) => None,
+    }
 }

@@ -1,7 +1,7 @@
 //! The documents of the virtual IPs against a live coordination service: the keeper, or real ensembles on request.
 
 mod assign;
-mod config;
+mod compat;
 mod follow;
 mod says;
 mod tenure;

@@ -8,17 +8,18 @@
 use std::time::{Duration, Instant};
 
 use cluster_config::ClusterConfig;
+use config_store::error::{ReadError, StoreError};
+use config_store::{ApplyError, ConfigStore};
 use coord::LeaseTiming;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::config::{ConfigChange, PresentWorkload};
 use proto::vip::{Applied, ConfigEntry, ConfigText};
 use tarpc::context::Context;
 use vip::config::{Config, Moved};
-use vip::store::{ApplyError, ReadError, Store, StoreError};
 
 use super::ApiServer;
 use super::forward::{CallKind, at_leader};
-use super::vips::{read_failed, store_failed};
+use super::stores::{read_failed, store_failed};
 use crate::settler::aside;
 
 /// The warning for a revision that is committed, but that no leader has applied yet.
@@ -34,7 +35,7 @@ const NOTES_MAX: usize = 100;
 
 impl ApiServer {
     pub(super) async fn config(&self, revision: Option<u64>) -> Result<ConfigText, ApiError> {
-        let store = self.store()?;
+        let store = self.config_store()?;
         let Some(revision) = revision else {
             return store.config().await.map_err(|error| config_failed(&error));
         };
@@ -49,7 +50,7 @@ impl ApiServer {
     }
 
     pub(super) async fn revisions(&self) -> Result<Vec<ConfigEntry>, ApiError> {
-        self.store()?.config_history().await.map_err(|error| read_failed(&error))
+        self.config_store()?.config_history().await.map_err(|error| read_failed(&error))
     }
 
     /// Applies a configuration or, in a dry run, reports what it would change.
@@ -121,7 +122,7 @@ impl ApiServer {
         before: &ConfigText,
         lost: ApiError,
     ) -> Result<Applied, ApiError> {
-        let now = self.store()?.config().await.map_err(|_| lost.clone())?;
+        let now = self.config_store()?.config().await.map_err(|_| lost.clone())?;
         if now.text != change.text || now.revision == before.revision {
             return Err(lost);
         }
@@ -172,7 +173,7 @@ impl ApiServer {
             return Err(invalid(&shortened(refusals, NOTES_MAX).join("\n")));
         }
         let drift = drift(present, &new).await?;
-        let store = self.store()?;
+        let store = self.config_store()?;
         let apart = self.keeps_addresses_apart(&store, &new.services, *expected).await;
         if *dry_run {
             warnings.extend(apart.err().map(|error| error.message));
@@ -188,7 +189,7 @@ impl ApiServer {
             return Ok(Applied { revision: before.revision, changes, warnings, pending });
         }
         let (by, at_ms) = (by.as_ref().unwrap_or(&self.options.node), self.options.clock.wall().0);
-        let applied = store.apply_for(owner.as_deref(), text, apart?, by, at_ms).await;
+        let applied = store.apply(owner.as_deref(), text, apart?, by, at_ms).await;
         let applied = applied.map_err(|error| apply_failed(&error))?;
         let again = !drift.is_empty();
         let changes = differences(&old, &new, drift);
@@ -219,7 +220,7 @@ impl ApiServer {
 
     /// Returns the current configuration. An unreadable one counts as empty if `expected` is `None`.
     async fn before(&self, expected: Option<u64>) -> Result<ConfigText, ApiError> {
-        match self.store()?.config().await {
+        match self.config_store()?.config().await {
             Err(ReadError::Garbage(_)) if expected.is_none() => {
                 Ok(ConfigText { revision: 0, applied_ms: 0, by: None, text: String::new() })
             }
@@ -231,7 +232,7 @@ impl ApiServer {
     /// may still have the address. Otherwise returns the revision that `new` may replace.
     async fn keeps_addresses_apart(
         &self,
-        store: &Store,
+        store: &ConfigStore,
         new: &Config,
         expected: Option<u64>,
     ) -> Result<Option<u64>, ApiError> {

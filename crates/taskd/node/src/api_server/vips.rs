@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use coord::WriteError;
 use proto::NodeId;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::vip::{Drained, ServiceName, VipOrder, VipPage, VipWhy};
 use tarpc::context::Context;
 use vip::OrderError;
 use vip::config::Config;
-use vip::store::{ReadError, Store, StoreError};
 
 use super::ApiServer;
 use super::forward::{CallKind, RETURN_TRIP, relay};
+use super::stores::store_failed;
 
 impl ApiServer {
     /// Returns the state of virtual IPs as this node sees it, and the leader's name. `None` while this node does not manage
@@ -101,29 +100,13 @@ impl ApiServer {
 
     async fn drain(&self, node: NodeId, why: String) -> Result<String, ApiError> {
         let drained = Drained { since_ms: self.options.clock.wall().0, why };
-        let new = self.store()?.drain(&node, drained).await.map_err(|error| store_failed(&error))?;
+        let new = self.vip_store()?.drain(&node, drained).await.map_err(|error| store_failed(&error))?;
         Ok(if new { format!("{node} is drained") } else { format!("{node} is already drained") })
     }
 
     async fn undrain(&self, node: NodeId) -> Result<String, ApiError> {
-        let was = self.store()?.undrain(&node).await.map_err(|error| store_failed(&error))?;
+        let was = self.vip_store()?.undrain(&node).await.map_err(|error| store_failed(&error))?;
         Ok(if was { format!("{node} can hold services again") } else { format!("{node} was not drained") })
-    }
-
-    /// Returns the ZooKeeper store for virtual IP data, such as the configuration.
-    pub(super) fn store(&self) -> Result<Store, ApiError> {
-        let link = self.node_state.view().and_then(|view| view.control.clone()).ok_or_else(|| {
-            ApiError::new(
-                ApiErrorKind::NoLeader,
-                format!(
-                    "{} has no session with the coordination service, so nothing was read or changed; \
-                     see taskd cluster status",
-                    self.options.node
-                ),
-            )
-        })?;
-        let layout = coord::Layout::new(self.options.coordination.root.clone());
-        Ok(Store::new(link, layout, Arc::clone(&self.options.clock)))
     }
 }
 
@@ -160,24 +143,4 @@ fn order_failed(error: &OrderError) -> ApiError {
         OrderError::Unknown(_) => ApiErrorKind::Unknown,
     };
     ApiError::new(kind, error.to_string())
-}
-
-pub(super) fn store_failed(error: &StoreError) -> ApiError {
-    let kind = match error {
-        StoreError::Read(error) => return read_failed(error),
-        StoreError::Write { source: WriteError::Unknown | WriteError::Ended(_), .. } => ApiErrorKind::Unknown,
-        StoreError::Write { .. } | StoreError::Contended { .. } | StoreError::NotOurs { .. } => {
-            ApiErrorKind::Conflict
-        }
-        StoreError::TooLarge { .. } | StoreError::TooMany { .. } => ApiErrorKind::Full,
-    };
-    ApiError::new(kind, error.to_string())
-}
-
-pub(super) fn read_failed(error: &ReadError) -> ApiError {
-    let kind = match error {
-        ReadError::Call(_) => ApiErrorKind::NoLeader,
-        ReadError::Garbage(_) => ApiErrorKind::Conflict,
-    };
-    ApiError::new(kind, format!("nothing was changed: {error}"))
 }

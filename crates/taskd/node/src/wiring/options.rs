@@ -81,7 +81,7 @@ impl Resources {
             data_dir: self.data_dir.path().to_owned(),
             identity,
             layout: coord::Layout::of(&self.coord_options(&self.stalls.quorum)),
-            decode_revision: self.vips.is_none().then_some(vip::store::config_revision),
+            decode_revision: self.vips.is_none().then_some(config_store::decode_revision),
             transport: Arc::new(ToRoster(peers)),
             clock: Arc::clone(&self.clock),
             stalls: self.stalls.failsafe.clone(),

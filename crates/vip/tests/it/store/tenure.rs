@@ -263,7 +263,7 @@ impl Woken {
 }
 
 /// Runs `work`, which reads `reads` times and then writes. Calls `before` between the reads and the write.
-pub(crate) async fn until_it_writes<F: Future>(reads: usize, work: F, before: impl FnOnce()) -> F::Output {
+async fn until_it_writes<F: Future>(reads: usize, work: F, before: impl FnOnce()) -> F::Output {
     let mut work = Box::pin(work);
     let woken = Woken::default();
     let wakes = async || {

@@ -1,11 +1,14 @@
-//! The cluster's configuration as a text with a revision, and its earlier revisions.
+//! Reads and applies revisions of the cluster configuration.
 
-use coord::{Mode, Op, ReadBack, Undo, Write};
+use coord::{Layout, Link, Mode, Op, ReadBack, Undo, Write};
 use proto::NodeId;
 use proto::vip::{ConfigEntry, ConfigText};
 
-use super::error::{CONTENDED_MAX, stale};
-use super::{Found, ReadError, Store, StoreError, document};
+use crate::error::{CONTENDED_MAX, ReadError, StoreError, stale};
+use crate::format::{OwnedConfig, decode, encode, never_applied};
+
+/// The target of this module's log events, as it appears in users' log filters.
+const LOG_TARGET: &str = "vip::store::config_text";
 
 /// Upper bound on the configuration's text, in bytes. One write contains both the new text and the old one.
 pub const TEXT_BYTES_MAX: usize = 256 * 1024;
@@ -20,15 +23,6 @@ pub struct Apply {
     pub before: ConfigText,
     /// The current configuration; the same as `before` if the text did not change.
     pub now: ConfigText,
-}
-
-/// The current configuration and its owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnedConfig {
-    /// The configuration; revision 0 with an empty text if none was ever applied.
-    pub config: ConfigText,
-    /// The caller that applied the configuration, as named in access rules, or `None` if unknown.
-    pub owner: Option<Box<str>>,
 }
 
 /// Error of applying a configuration. Unless stated otherwise, it may have been applied.
@@ -53,7 +47,20 @@ pub enum ApplyError {
     Store(#[from] StoreError),
 }
 
-impl Store {
+/// Reads and writes the cluster configuration on one session. Clones are cheap. After the session has expired or was closed, all
+/// calls fail.
+#[derive(Clone, Debug)]
+pub struct ConfigStore {
+    link: Link,
+    layout: Layout,
+}
+
+impl ConfigStore {
+    /// Creates a store for the paths of `layout`, on the session of `link`.
+    pub fn new(link: Link, layout: Layout) -> Self {
+        Self { link, layout }
+    }
+
     /// Returns the current configuration; revision 0 with an empty text if none was ever applied.
     ///
     /// # Errors
@@ -62,9 +69,7 @@ impl Store {
     /// # Cancel safety
     /// Safe.
     pub async fn config(&self) -> Result<ConfigText, ReadError> {
-        let path = self.layout.config();
-        let node = self.link.get(&path).await?;
-        Ok(document::config(&path, node.as_ref())?.map_or_else(never_applied, |found| found.value))
+        Ok(self.owned_config().await?.config)
     }
 
     /// Returns the current configuration with the caller who has applied it.
@@ -77,8 +82,7 @@ impl Store {
     pub async fn owned_config(&self) -> Result<OwnedConfig, ReadError> {
         let path = self.layout.config();
         let node = self.link.get(&path).await?;
-        let nobody = || OwnedConfig { config: never_applied(), owner: None };
-        Ok(document::owned_config(&path, node.as_ref())?.map_or_else(nobody, |found| found.value))
+        Ok(decode(&path, &node.map(|node| node.data).unwrap_or_default())?)
     }
 
     /// Returns the configuration of this revision, if it is in force or still kept.
@@ -92,9 +96,8 @@ impl Store {
         // Reads the history first: an apply writes the old revision there when it replaces the current one.
         for _ in 0..2 {
             let path = self.layout.config_history(revision);
-            let node = self.link.get(&path).await?;
-            if let Some(found) = document::config(&path, node.as_ref())? {
-                return Ok(Some(found.value));
+            if let Some(node) = self.link.get(&path).await? {
+                return Ok(Some(decode(&path, &node.data)?.config));
             }
             let now = self.config().await?;
             if now.revision == revision {
@@ -119,16 +122,18 @@ impl Store {
             self.revisions().await?.into_iter().rev().map(|revision| self.layout.config_history(revision)),
         );
         for path in paths {
-            let node = self.link.get(&path).await?;
-            match document::config(&path, node.as_ref()) {
-                Ok(Some(Found { value, .. })) if value.revision > 0 => entries.push(ConfigEntry {
-                    revision: value.revision,
-                    applied_ms: value.applied_ms,
-                    by: value.by,
-                    bytes: u64::try_from(value.text.len()).unwrap_or(u64::MAX),
+            let Some(node) = self.link.get(&path).await? else { continue };
+            match decode(&path, &node.data) {
+                Ok(OwnedConfig { config, .. }) if config.revision > 0 => entries.push(ConfigEntry {
+                    revision: config.revision,
+                    applied_ms: config.applied_ms,
+                    by: config.by,
+                    bytes: u64::try_from(config.text.len()).unwrap_or(u64::MAX),
                 }),
                 Ok(_) => {}
-                Err(garbage) => tracing::warn!(%garbage, "skipping an unreadable configuration revision"),
+                Err(garbage) => {
+                    tracing::warn!(target: LOG_TARGET, %garbage, "skipping an unreadable configuration revision");
+                }
             }
         }
         // An apply that runs at the same time can make a revision appear both as present and as earlier.
@@ -138,7 +143,7 @@ impl Store {
 
     /// Applies `text` as the new configuration, unless it is in force already. Works without a leader. The caller has to validate
     /// the text. `expected` is the revision that has to be in force, or `None` to accept any. `by` and `at_ms` (milliseconds
-    /// since 1970) are shown to operators.
+    /// since 1970) are shown to operators. `owner` is recorded as the caller that applied the text.
     ///
     /// An unreadable configuration is replaced only if `expected` is `None`.
     ///
@@ -148,23 +153,6 @@ impl Store {
     /// # Cancel safety
     /// The configuration is applied or not.
     pub async fn apply(
-        &self,
-        text: &str,
-        expected: Option<u64>,
-        by: &NodeId,
-        at_ms: u64,
-    ) -> Result<Apply, ApplyError> {
-        self.apply_for(None, text, expected, by, at_ms).await
-    }
-
-    /// Applies `text` like [`apply`](Self::apply), and records `owner` as the caller who has done so.
-    ///
-    /// # Errors
-    /// See [`ApplyError`].
-    ///
-    /// # Cancel safety
-    /// The configuration is applied or not.
-    pub async fn apply_for(
         &self,
         owner: Option<&str>,
         text: &str,
@@ -182,11 +170,11 @@ impl Store {
                 continue;
             };
             let kept = self.revisions().await.map_err(StoreError::from)?;
-            let before = match document::config(&path, Some(&node)) {
-                Ok(found) => found.map_or_else(never_applied, |found| found.value),
+            let before = match decode(&path, &node.data) {
+                Ok(owned) => owned.config,
                 Err(garbage) if expected.is_some() => return Err(StoreError::from(garbage).into()),
                 Err(garbage) => {
-                    tracing::warn!(%garbage, "replacing an unreadable configuration");
+                    tracing::warn!(target: LOG_TARGET, %garbage, "replacing an unreadable configuration");
                     // The next revision after the last one that was kept.
                     let revision = kept.last().map_or(1, |last| last + 1);
                     ConfigText { revision, ..never_applied() }
@@ -200,7 +188,7 @@ impl Store {
             }
             let revision = before.revision + 1;
             let now = ConfigText { revision, applied_ms: at_ms, by: Some(by.clone()), text: text.to_owned() };
-            let data = document::encode_config(&now, owner);
+            let data = encode(&now, owner);
             let mut ops =
                 vec![Op::Set { path: path.clone(), data: data.clone(), version: Some(node.stat.version) }];
             ops.extend(self.keep(&before, node.data, kept));
@@ -249,8 +237,4 @@ impl Store {
         revisions.sort_unstable();
         Ok(revisions)
     }
-}
-
-fn never_applied() -> ConfigText {
-    ConfigText { revision: 0, applied_ms: 0, by: None, text: String::new() }
 }

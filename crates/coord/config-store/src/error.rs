@@ -1,8 +1,18 @@
-//! Errors of reading and writing documents.
+//! Errors of reading and writing documents in ZooKeeper, and the rule for retrying a write.
+//!
+//! `vip::store` uses the same types for its own documents, because the public API has one set of errors for both stores.
 
-use coord::{CallError, Op, Rejection, WriteError};
+use coord::{CallError, Rejection, WriteError};
 
-use super::Garbage;
+/// Document that exists but cannot be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot read {path}: {reason}")]
+pub struct Garbage {
+    /// Path of the document in the coordination service.
+    pub path: String,
+    /// The reason why the document cannot be decoded, with a hint.
+    pub reason: String,
+}
 
 /// Error of reading a document from the coordination service.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,19 +92,11 @@ impl From<Garbage> for StoreError {
 }
 
 /// Number of attempts to change a document, if other clients keep changing it at the same time.
-pub(super) const CONTENDED_MAX: usize = 8;
+pub const CONTENDED_MAX: usize = 8;
 
 /// Returns whether a write was rejected because a document changed after it was read, so that reading it again and retrying can
 /// help.
-pub(super) fn stale(error: &WriteError) -> bool {
+pub fn stale(error: &WriteError) -> bool {
     use Rejection::{BadVersion, NoNode, NodeExists, NotEmpty};
     matches!(error, WriteError::Rejected { reason: NodeExists | NoNode | BadVersion | NotEmpty, .. })
-}
-
-/// Returns the path of the operation for which a write was rejected.
-pub(super) fn refused<'a>(ops: &'a [Op], error: &WriteError) -> Option<&'a str> {
-    match error {
-        WriteError::Rejected { op, .. } => ops.get(*op).map(Op::path),
-        WriteError::Unknown | WriteError::Ended(_) => None,
-    }
 }
