@@ -5,6 +5,12 @@ use proptest::prelude::*;
 use super::schedules::NAMES;
 use super::*;
 
+/// The argument of `add_schedule` for a schedule that forbids overlaps.
+const FORBID: u8 = 1;
+
+/// The argument of `submit` for a task without rules that has the same priority as the runs of schedules.
+const DEFAULT_PRIORITY: u8 = 3;
+
 proptest! {
     // Each run draws different cases; `PROPTEST_CASES` overrides their number.
     #![proptest_config(ProptestConfig { cases: sized(16, 256), failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
@@ -22,22 +28,54 @@ proptest! {
 /// A run of a schedule that forbids overlaps waits for another run's attempt, and a later task gets the free slot.
 #[test]
 fn a_run_that_must_not_overlap_leaves_its_slot_to_a_later_task() {
-    #[rustfmt::skip]
-    let steps = [
-        (28, 0, 67), (0, 0, 193), (208, 0, 56), (23, 0, 0), (104, 0, 142), (0, 0, 75), (49, 0, 91),
-        (49, 0, 0), (0, 0, 78), (2, 0, 0), (161, 0, 6), (28, 0, 182), (198, 0, 0), (84, 0, 163),
-        (165, 21, 9), (219, 109, 160), (109, 181, 177), (105, 0, 11), (28, 0, 175), (109, 54, 143), (28, 0, 92),
-        (28, 0, 43), (130, 0, 32), (0, 0, 72), (0, 0, 45), (0, 0, 72), (193, 43, 45), (28, 0, 182),
-        (140, 0, 89), (0, 0, 72), (28, 0, 43), (28, 0, 91), (154, 142, 2), (28, 0, 101), (2, 0, 0),
-        (109, 25, 189), (140, 0, 32), (0, 0, 198), (176, 8, 0), (0, 0, 0), (0, 0, 0), (130, 0, 47),
-        (49, 0, 1), (73, 0, 180), (185, 0, 4), (12, 0, 81), (0, 0, 15), (0, 0, 9), (129, 0, 72),
-        (2, 0, 0),
-    ];
     let mut world = SimulatedCluster::new();
-    for step in steps {
-        world.step(step);
-    }
+    world.add_schedule(FORBID);
+    let failed = world.start_next_tick();
+    world.machines[0].end(failed, AttemptEnd::Exited { code: 1 }, world.ms);
+    world.report(0);
+    world.commit_all();
+    let active = world.start_next_tick();
+
+    // The retried run is first in the queue, and the node has one free slot.
+    world.core.retry(world.now(), &failed.task.to_string()).expect("it has failed");
+    world.retried.insert(failed.task);
+    world.submit(DEFAULT_PRIORITY);
+    let later = TaskId::from_u128(world.submitted << 64);
+    let place = |id| world.core.engine.place(world.core.db().get(id).expect("queued"));
+    assert!(place(failed.task) < place(later));
+    assert_eq!(world.running_tasks(), [active.task].into());
+    world.work();
+    assert_eq!(world.running_tasks(), [active.task, later].into());
+    assert_eq!(world.core.db().state_of(failed.task), Some(TaskState::Queued));
+
+    world.machines[0].end(active, AttemptEnd::Exited { code: 0 }, world.ms);
+    world.report(0);
+    world.work();
+    assert_eq!(world.running_tasks(), [failed.task, later].into());
     world.settle();
+}
+
+impl SimulatedCluster {
+    /// Advances the time to the next tick, with heartbeats only from node 0. Returns the only attempt on that node.
+    fn start_next_tick(&mut self) -> AttemptId {
+        for _ in 0..10 {
+            self.advance(100);
+            self.beat(0);
+            self.work();
+        }
+        let attempts = Vec::from_iter(self.machines[0].processes.keys().copied());
+        let [attempt] = attempts[..] else { panic!("expected one attempt: {attempts:?}") };
+        attempt
+    }
+
+    /// Returns the tasks that have a process on any node.
+    fn running_tasks(&self) -> BTreeSet<TaskId> {
+        self.machines
+            .iter()
+            .flat_map(|machine| machine.processes.keys())
+            .map(|attempt| attempt.task)
+            .collect()
+    }
 }
 
 fn random_world(seed: u64, steps: usize) -> SimulatedCluster {
