@@ -1,5 +1,6 @@
 //! The workspace's own dependency graph: a snapshot that has to be changed on purpose, and the rules it keeps.
 
+mod interface;
 mod modules;
 mod subsystems;
 mod tokens;
@@ -16,9 +17,11 @@ const SNAPSHOT: &str = "xtask/depgraph.txt";
 
 /// The components that `node` runs.
 const COMPONENTS: [&str; 4] = ["quorum", "runner", "dispatcher", "vip"];
+/// The crates that contain the controllers of the task engine.
+const CONTROLLERS: [&str; 3] = ["notices", "runs", "schedules"];
 /// The dispatcher and its parts, lowest layer first. A crate may depend only on lower layers.
 const DISPATCHER_LAYERS: [&[&str]; 4] =
-    [&["attempts", "placement"], &["task-engine"], &["notices", "runs", "schedules"], &["dispatcher"]];
+    [&["attempts", "placement"], &["task-engine"], &CONTROLLERS, &["dispatcher"]];
 /// Crates that every other crate may use, and that use none.
 const LEAVES: [&str; 4] = ["clock", "proto", "text", "typestate-derive"];
 /// Examples that users would write: they may depend on taskd.
@@ -34,6 +37,7 @@ pub(crate) fn check(workspace: &Workspace, bless: bool) -> Result<()> {
     let mut broken = subsystems::violations(&workspace.root, &workspace.packages);
     broken.extend(violations(&workspace.packages));
     broken.extend(modules::violations(&workspace.packages)?);
+    broken.extend(interface::violations(&workspace.packages)?);
     if !broken.is_empty() {
         bail!("the dependency rules are broken:\n  {}", broken.join("\n  "));
     }

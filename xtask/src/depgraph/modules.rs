@@ -1,8 +1,8 @@
-//! Finds import cycles among the top-level modules of a crate, and limits the size of the dispatcher's crates.
+//! Finds import cycles among the top-level modules of a crate.
 //!
 //! The check reads the source text, starting at `lib.rs`. Every `crate::` or `super::` path that leaves a top-level module is an
-//! import; a name that `lib.rs` re-exports counts for the module that it comes from. Comments, literals and `#[cfg(test)]` items
-//! are ignored.
+//! import; a name that `lib.rs` re-exports counts for the module that it comes from. Comments, literals, tests and fixtures are
+//! ignored.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
@@ -25,11 +25,9 @@ const ACYCLIC: [&str; 9] = [
     "task-store",
 ];
 
-/// Upper bound on the lines of each of the dispatcher's crates, including comments and excluding test modules.
-const PRODUCT_LINES_MAX: usize = 8_000;
-
-/// The attribute of test code, as tokens.
-const CFG_TEST: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
+/// The beginnings of the attributes of tests and of fixtures, as tokens.
+const CFG_TEST: [&[&str]; 2] =
+    [&["#", "[", "cfg", "(", "test", ")"], &["#", "[", "cfg", "(", "any", "(", "test", ","]];
 
 /// Returns the text of a file below a crate's `src/`, or `None` if there is no such file.
 type Read<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -37,38 +35,36 @@ type Read<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The modules that each top-level module imports.
 type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Describes the cycles in those of `packages` that must have none, and the crates that are too large.
+/// Describes the cycles in those of `packages` that must have none.
 pub(super) fn violations(packages: &[Package]) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    for Package { name, folder, .. } in packages {
-        let read = |file: &str| fs::read_to_string(folder.join("src").join(file)).ok();
-        let context = || format!("failed to read the modules of {name}");
-        if ACYCLIC.contains(&&**name) {
-            let cycles = cycles(&read).with_context(context)?;
-            found.extend(cycles.iter().map(|cycle| format!("{name}: its modules form a cycle: {cycle}")));
-        }
-        if super::layer(name).is_some() {
-            let lines = product_lines(&read).with_context(context)?;
-            if lines > PRODUCT_LINES_MAX {
-                found.push(format!(
-                    "{name}: {lines} product lines (limit {PRODUCT_LINES_MAX}); split the crate"
-                ));
-            }
-        }
+    for package in packages.iter().filter(|package| ACYCLIC.contains(&package.name.as_str())) {
+        let cycles = cycles(&scan_package(package)?);
+        found.extend(
+            cycles.iter().map(|cycle| format!("{}: its modules form a cycle: {cycle}", package.name)),
+        );
     }
     Ok(found)
 }
 
-fn product_lines(read: Read<'_>) -> Result<usize> {
+/// Returns the tokens of a package's library, without tests, module declarations and paths within the crate.
+pub(super) fn product_tokens(package: &Package) -> Result<Vec<String>> {
+    Ok(scan_package(package)?.tokens)
+}
+
+fn scan_package(package: &Package) -> Result<Imports> {
+    scan_crate(&|file| fs::read_to_string(package.folder.join("src").join(file)).ok())
+        .with_context(|| format!("failed to read the modules of {}", package.name))
+}
+
+fn scan_crate(read: Read<'_>) -> Result<Imports> {
     let mut imports = Imports::default();
     imports.scan_file(read, &[])?;
-    Ok(imports.lines)
+    Ok(imports)
 }
 
 /// Returns the shortest cycle through each top-level module that is part of one, as `a -> b -> a`.
-fn cycles(read: Read<'_>) -> Result<BTreeSet<String>> {
-    let mut imports = Imports::default();
-    imports.scan_file(read, &[])?;
+fn cycles(imports: &Imports) -> BTreeSet<String> {
     let graph = imports.graph();
     let cycles = graph.keys().filter_map(|module| shortest_cycle(&graph, module)).map(|mut cycle| {
         // Each module of a cycle finds it, so all rotations must look the same.
@@ -76,7 +72,7 @@ fn cycles(read: Read<'_>) -> Result<BTreeSet<String>> {
         cycle.rotate_left(first);
         format!("{} -> {}", cycle.join(" -> "), cycle[0])
     });
-    Ok(cycles.collect())
+    cycles.collect()
 }
 
 /// Searches breadth first for a path from `start` back to itself.
@@ -102,8 +98,8 @@ struct Imports {
     used: BTreeMap<String, BTreeSet<String>>,
     /// The module from which the crate root imports each name.
     origins: BTreeMap<String, String>,
-    /// The number of lines that were scanned, without the test module at the end of each file.
-    lines: usize,
+    /// The tokens that are neither tests, module declarations nor paths within the crate.
+    tokens: Vec<String>,
 }
 
 impl Imports {
@@ -120,7 +116,6 @@ impl Imports {
         let path = if module.is_empty() { "lib".to_owned() } else { module.join("/") };
         let text = read(&format!("{path}.rs")).or_else(|| read(&format!("{path}/mod.rs")));
         let text = text.with_context(|| format!("neither {path}.rs nor {path}/mod.rs can be read"))?;
-        self.lines += text.split("#[cfg(test)]\nmod tests {").take(1).flat_map(str::lines).count();
         self.scan(read, module, &tokens(&text))
     }
 
@@ -129,7 +124,7 @@ impl Imports {
         loop {
             rest = match rest {
                 [] => return Ok(()),
-                _ if rest.starts_with(&CFG_TEST) => split_item(rest).1,
+                _ if CFG_TEST.iter().any(|attribute| rest.starts_with(attribute)) => split_item(rest).1,
                 ["mod", name, ";", after @ ..] => {
                     self.scan_file(read, &[module, &[name]].concat())?;
                     after
@@ -145,7 +140,10 @@ impl Imports {
                     }
                 }),
                 ["crate" | "super", "::", ..] => expand(rest, &[], &mut |path, _| self.add(module, path)),
-                [_, after @ ..] => after,
+                [token, after @ ..] => {
+                    self.tokens.push((*token).to_owned());
+                    after
+                }
             };
         }
     }
@@ -216,7 +214,8 @@ mod tests {
             ("b/inner.rs", inner),
             ("c.rs", "fn f() { super::a::f() }"),
         ]);
-        cycles(&|file| files.get(file).map(|text| (*text).to_owned())).unwrap().into_iter().collect()
+        let imports = scan_crate(&|file| files.get(file).map(|text| (*text).to_owned())).unwrap();
+        cycles(&imports).into_iter().collect()
     }
 
     #[test]
@@ -253,19 +252,21 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_an_error() {
-        let error = cycles(&|file| (file == "lib.rs").then(|| "mod a;".to_owned())).unwrap_err();
+        let error = scan_crate(&|file| (file == "lib.rs").then(|| "mod a;".to_owned())).unwrap_err();
         assert_eq!(error.to_string(), "neither a.rs nor a/mod.rs can be read");
     }
 
     #[test]
-    fn tests_are_not_product_lines() {
+    fn tests_and_fixtures_are_not_product_tokens() {
         let read = |file: &str| {
             let text = match file {
-                "lib.rs" => "mod a;\n#[cfg(test)]\nmod tests;\n",
-                _ => "// Comment\nfn f() {}\n#[cfg(test)]\nmod tests {\n}\n",
+                "lib.rs" => {
+                    r#"mod a; #[cfg(test)] mod tests; #[cfg(any(test, feature = "testing"))] pub mod testing;"#
+                }
+                _ => "// Comment\nfn f() {}\n#[cfg(test)]\nmod tests { fn g() {} }\n",
             };
             Some(text.to_owned())
         };
-        assert_eq!(product_lines(&read).unwrap(), 5);
+        assert_eq!(scan_crate(&read).unwrap().tokens.join(" "), "fn f ( ) { }");
     }
 }

@@ -9,7 +9,6 @@ mod environment;
 
 use std::collections::BTreeSet;
 
-use placement::hook_account;
 use proto::task::{ExecPayload, Limit, Retries, Rules, TaskSpec};
 use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Engine, HOOK_LIMIT, Now};
@@ -31,10 +30,6 @@ const BACKOFF_MS: u64 = 10_000;
 
 /// Run timeout of a hook, in milliseconds. It keeps a hung hook from blocking the others.
 const RUN_TIMEOUT_MS: u64 = 600_000;
-
-/// [Shared](task_store::Shares) limit on the waiting hooks that are exempt from the limits of the queue. Hung tasks can fill the
-/// queue, and the failures that follow must still be reported.
-const WAITING_EXEMPT: usize = 64;
 
 /// Maximum length of the failed task's name in the hook's name, in bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -148,9 +143,7 @@ fn create_hook(
     spec.rules = Some(Box::new(rules));
 
     engine.check_kind(task_spec::EXEC)?;
-    if !engine.hook_slots().waiting().admits(hook_account(&spec), 1, WAITING_EXEMPT) {
-        engine.check_room(&spec).map_err(|error| error.message)?;
-    }
+    engine.check_room_for_hook(&spec).map_err(|error| error.message)?;
     let bytes = record_bytes(&spec) + spec.payload.len() as u64;
     *room = engine.admit_bytes(*room, &spec, bytes).ok_or("the task log budget is exhausted")?;
     create_follow_up(engine, now, hook, spec);

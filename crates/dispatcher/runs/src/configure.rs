@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::job::{self, Job, JobName};
-use task_engine::{Control, Engine, check_record_size};
+use proto::job::{Job, JobName};
+use task_engine::{Control, Engine};
 use task_store::Database;
 
 /// Returns the current jobs.
@@ -17,12 +17,7 @@ pub fn examine_jobs(engine: &Engine, jobs: &BTreeMap<JobName, Job>) -> (Vec<Stri
     for (name, job) in jobs.iter().filter(|(name, job)| !has_same_job(engine, name, job)) {
         bytes += Database::entry_bytes(job);
         for step in job.steps.iter().filter(|step| step.gate.is_none()) {
-            let fits = check_record_size(&step.task, job::PAYLOAD_BYTES_MAX);
-            if let Err(error) = fits
-                .and_then(|()| engine.check_kind_of(&step.task))
-                .and_then(|()| engine.check_hook(&step.task))
-                .and_then(|()| engine.check_tolerance(&step.task))
-            {
+            if let Err(error) = engine.check_step(&step.task) {
                 problems.push(format!("job.{name}.step.{}: {}", step.name, error.message));
             }
         }
@@ -42,7 +37,7 @@ pub fn configure_jobs(engine: &mut Control<'_>, jobs: BTreeMap<JobName, Job>, ro
             continue;
         }
         let bytes = Database::entry_bytes(&job);
-        if !engine.admit_definition(room, bytes) {
+        if engine.admit_definition(room, bytes).is_err() {
             problems.push(format!("job {name}: the task log budget is exhausted"));
             continue;
         }

@@ -51,7 +51,6 @@ use self::workspaces::Exits;
 pub use self::configure::{configure_jobs, current_jobs, examine_jobs};
 pub use self::gates::{signal, why_gate};
 pub use self::nodes::Health;
-pub use self::resume::{Resumption, plan_resume};
 pub use self::views::{archived_run, job_list};
 pub use self::workflows::{replay, review_decisions, workflow_problems};
 pub use self::workspaces::workspace_states;

@@ -7,9 +7,10 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan, StepAction};
 use proto::task::TaskState;
 use proto::{TaskId, level};
-use task_engine::{Annotation, Control, Definition, Engine, Unmet, invalid};
+use task_engine::{Annotation, Control, Definition, Engine, Now, Unmet, invalid};
 use task_store::{Owner, RunRecord, Task};
 
+use crate::Runs;
 use crate::load::{NodeLists, find_step, first_outcome, load_as, node_lists, restore};
 use crate::nodes::{NODES_PREFIX, nodes_entry};
 use crate::visits::Visits;
@@ -77,9 +78,31 @@ pub(crate) fn next_record(engine: &Engine, task: &Task) -> (RunRecord, bool) {
     (next, !(failed.is_empty() && repeated.is_empty()))
 }
 
+impl Runs {
+    /// Resumes a run of a job with options, or only returns the plan for doing so.
+    ///
+    /// # Errors
+    /// The task is not a run of a job that can be retried, or the options do not apply to it.
+    pub fn resume(
+        &mut self,
+        engine: &mut Control<'_>,
+        now: Now,
+        prefix: &str,
+        options: &Resume,
+    ) -> Result<ResumePlan, ApiError> {
+        let (plan, resumption) = plan_resume(engine, prefix, options)?;
+        if !options.dry_run {
+            engine.retry(now, plan.run)?;
+            resumption.store(engine);
+            self.observe(engine);
+        }
+        Ok(plan)
+    }
+}
+
 /// The changes to a run that implement the options of a [`Resume`].
 #[derive(Debug)]
-pub struct Resumption {
+struct Resumption {
     id: TaskId,
     record: RunRecord,
     /// The new definition, with the lists of nodes in the order of its steps.
@@ -87,8 +110,8 @@ pub struct Resumption {
 }
 
 impl Resumption {
-    /// Stores the changes. Call this after retrying the run, and before [`Runs::observe`](crate::Runs::observe).
-    pub fn store(self, engine: &mut Control<'_>) {
+    /// Stores the changes. Call this after retrying the run, and before [`Runs::observe`].
+    fn store(self, engine: &mut Control<'_>) {
         let (owner, record) = (Owner::Task(self.id), RunRecord { started_ms: None, ..self.record });
         if let Some((definition, lists)) = self.replacement {
             // New entries are written before the record, and old ones are deleted after it.
@@ -111,7 +134,7 @@ impl Resumption {
 ///
 /// # Errors
 /// The task is not a run of a job that can be retried, a step is unknown, or the current definition does not fit the run.
-pub fn plan_resume(
+fn plan_resume(
     engine: &Engine,
     prefix: &str,
     options: &Resume,

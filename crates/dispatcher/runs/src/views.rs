@@ -11,7 +11,7 @@ use proto::job::{
 };
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
-use task_engine::{Engine, Now, Reason, limited_job};
+use task_engine::{Engine, Now, Reason};
 use task_store::Task;
 use text::excerpt;
 
@@ -113,7 +113,7 @@ impl Runs {
     ) -> Reason {
         let Some(active) = self.active.get(&task.id()) else {
             let why = workflows::why(&self.workflows, engine, now, task, why_step);
-            return why.unwrap_or_else(|| why_run_waits(engine, now, task));
+            return why.unwrap_or_else(|| engine.why_run_waits(now, task));
         };
         let open = || active.run.open().filter_map(|(id, _)| engine.db().get(id));
         let needs_signal = |step: &Task| step.gate().is_some_and(|gate| gate.signal.is_some());
@@ -288,37 +288,6 @@ pub(crate) fn step_task(engine: &Engine, task: &Task, end: Option<TaskState>) ->
         gate: task.gate().cloned().map(Box::new),
         may_signal: false,
     }
-}
-
-fn why_run_waits(engine: &Engine, now: Now, task: &Task) -> Reason {
-    if engine.db().settings().paused().is_some() {
-        return engine.why_unassigned(now, &task.spec, None);
-    }
-    if let Some(reason) = engine.why_not_unique(task) {
-        return reason;
-    }
-    let lock = engine.run_lock(task);
-    let Some((lock, holder)) =
-        lock.as_ref().and_then(|lock| Some((lock, engine.waiting().holders(&lock.key).next()?)))
-    else {
-        return ("the run is about to start".to_owned(), None);
-    };
-    if let Some(reason) = engine.why_renamed(task, lock) {
-        return reason;
-    }
-    let reason = match limited_job(&lock.key) {
-        Some(job) => {
-            format!(
-                "job {job} has reached its concurrency limit of {}; run {} is in progress",
-                lock.max, holder.task
-            )
-        }
-        _ if engine.overlap_lock(task).as_ref() == Some(lock) => {
-            format!("the run's schedule forbids overlapping runs, and task {} is running", holder.task)
-        }
-        _ => return engine.why_limited(&lock.key, lock.max),
-    };
-    (reason, Some(format!("taskd task why {}", holder.task)))
 }
 
 /// Returns the number of tasks that each step lists in the view of a run with this many steps.

@@ -233,9 +233,7 @@ fn start(
         }
         None => {}
     }
-    if !engine.admit_definition(room, RECORD_BYTES) {
-        return Err(engine.log_is_full());
-    }
+    engine.admit_definition(room, RECORD_BYTES)?;
     engine.change_schedule(schedule_key(name), |schedule| schedule.backfill = Some(Box::new(record)));
     Ok(true)
 }

@@ -138,9 +138,7 @@ impl Schedules {
                 "the storage key for this schedule name conflicts with a task ID; use another name",
             ));
         }
-        if !engine.admit_definition(room, schedule_bytes(&new.spec)) {
-            return Err(engine.log_is_full());
-        }
+        engine.admit_definition(room, schedule_bytes(&new.spec))?;
         if before {
             // Due ticks become tasks while there is room.
             self.flush_ticks(engine, now, key, room);

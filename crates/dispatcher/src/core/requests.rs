@@ -29,23 +29,13 @@ impl Core {
         self.engine.view(id)
     }
 
-    /// Resumes a run of a job with options, or only returns the plan for doing so.
-    ///
-    /// # Errors
-    /// The options do not apply to the run, or there is one of the errors of [`retry`](Self::retry).
     pub(crate) fn resume_run(
         &mut self,
         now: Now,
         prefix: &str,
         options: &Resume,
     ) -> Result<ResumePlan, ApiError> {
-        let (plan, resumption) = runs::plan_resume(&self.engine, prefix, options)?;
-        if !options.dry_run {
-            self.engine.retry_task(now, plan.run, Unmet::Reject)?;
-            resumption.store(&mut self.engine.control());
-            self.runs.observe(&mut self.engine.control());
-        }
-        Ok(plan)
+        self.runs.resume(&mut self.engine.control(), now, prefix, options)
     }
 
     pub(crate) fn signal(

@@ -8,7 +8,9 @@
 //! ```
 //!
 //! The engine never calls a controller. Controllers read its [events](task_store::TaskEvent), query it through `&Engine`, and
-//! change it through [`Control`]. Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
+//! change it through [`Control`]. `controller-interface.txt` lists every method that they may call.
+//!
+//! Log targets begin with `dispatcher::`, because `log.level` filters refer to them.
 //!
 //! **Invariant:** an attempt number is never reused, even if no runner started the attempt.
 //!
@@ -65,7 +67,7 @@ pub use self::engine::control::{Annotation, Control};
 pub use self::engine::hook_dispatch::HOOK_LIMIT;
 pub use self::engine::hook_environment::{Inherited, json_bytes};
 pub use self::engine::job_definitions::Definition;
-pub use self::engine::locks::{limited_job, lock_key};
+pub use self::engine::locks::lock_key;
 pub use self::engine::log_space::LogState;
 pub use self::engine::operations::stamp;
 pub use self::engine::requeue::Unmet;

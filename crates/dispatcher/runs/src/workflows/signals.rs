@@ -32,7 +32,9 @@ pub(crate) fn signal_without_gate(
     (id, gate): (TaskId, Option<TaskId>),
     signal: &Signal,
 ) -> Result<Received, ApiError> {
-    let (run, owner, name) = (engine.task(id)?, Owner::Task(id), format!("{PREFIX}{}", signal.name));
+    let run = engine.db().get(id).ok_or_else(|| proto::message::task_not_found(id))?;
+    let owner = Owner::Task(id);
+    let name = format!("{PREFIX}{}", signal.name);
     let consumed = gate.and_then(|gate| stored_signal(engine, engine.db().get(gate)?));
     if let Some((received, value)) =
         consumed.or_else(|| engine.db().entry::<(Received, String)>(owner, &name))

@@ -102,8 +102,19 @@ impl Engine {
         if spec.rules().job.is_some() { Ok(()) } else { self.check_kind_of(spec) }
     }
 
+    /// Checks the task of a job's step, whose placeholders have not been replaced yet.
+    ///
+    /// # Errors
+    /// The options are too large, or the cluster does not accept the kind, the failure hook or the disconnect tolerance.
+    pub fn check_step(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        check_record_size(spec, job::PAYLOAD_BYTES_MAX)?;
+        self.check_kind_of(spec)?;
+        self.check_hook(spec)?;
+        self.check_tolerance(spec)
+    }
+
     /// Checks whether a node or a worker could run a task of this kind.
-    pub fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+    fn check_kind_of(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         if spec.rules().worker {
             return self.check_worker_task(spec);
         }
@@ -138,7 +149,7 @@ impl Engine {
     ///
     /// # Errors
     /// The queue is full, or the quota is used up.
-    pub fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+    pub(super) fn check_room(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         self.check_queue(spec, 1)?;
         self.check_quota(&spec.kind, spec.payload.len() as u64)
     }

@@ -19,6 +19,7 @@ use task_store::{Account, Database, Owner, Returned, RunRecord, Schedule, TaskEv
 use super::Engine;
 use super::locks::concurrency_key;
 use super::renames::added_entry;
+use super::requeue::Unmet;
 use super::results::TAIL;
 
 /// A controller's access to the engine: all queries, and only the changes that this type defines.
@@ -46,6 +47,14 @@ impl Control<'_> {
     /// The task does not exist or has finished.
     pub fn cancel(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
         self.0.cancel_task(now, id)
+    }
+
+    /// Requeues a task that has finished unsuccessfully.
+    ///
+    /// # Errors
+    /// See [`Engine::check_retry`].
+    pub fn retry(&mut self, now: Now, id: TaskId) -> Result<(), ApiError> {
+        self.0.retry_task(now, id, Unmet::Reject)
     }
 
     /// Finishes a task that has no open attempt, for the reason in `note`.
@@ -103,9 +112,12 @@ impl Control<'_> {
         self.0.db.remove_entry(owner, name)
     }
 
-    /// Takes space for a job or schedule from `room` or from the log's reserve. Returns false if there is none.
-    pub fn admit_definition(&mut self, room: &mut u64, bytes: u64) -> bool {
-        self.0.admit_definition(room, bytes)
+    /// Takes space for a job or schedule from `room` or from the log's reserve.
+    ///
+    /// # Errors
+    /// The log is full.
+    pub fn admit_definition(&mut self, room: &mut u64, bytes: u64) -> Result<(), ApiError> {
+        if self.0.admit_definition(room, bytes) { Ok(()) } else { Err(self.log_is_full()) }
     }
 
     /// Stores or deletes the definition of a job.

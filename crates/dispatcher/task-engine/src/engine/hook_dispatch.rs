@@ -4,7 +4,9 @@
 //! without hook slots. Hook slots ignore the reservations of nodes and the quotas of running tasks, because hung tasks can
 //! exhaust those too. Drains and the pause apply.
 
-use placement::{Command, Need, Now, occupied};
+use placement::{Command, Need, Now, hook_account, occupied};
+use proto::api::ApiError;
+use proto::task::TaskSpec;
 use proto::{AttemptId, NodeId, TaskId, hook};
 
 use super::Engine;
@@ -16,7 +18,20 @@ const COMMANDS_MAX: usize = 256;
 /// room for other tasks.
 pub const HOOK_LIMIT: (&str, u32) = ("taskd/on-failure", 8);
 
+/// [Shared](task_store::Shares) limit on the waiting hooks that are exempt from the limits of the queue. Hung tasks can fill the
+/// queue, and the failures that follow must still be reported.
+const WAITING_EXEMPT: usize = 64;
+
 impl Engine {
+    /// Checks whether another hook may wait in the queue.
+    ///
+    /// # Errors
+    /// The queue or the quota is full, and the hook is not exempt from their limits.
+    pub fn check_room_for_hook(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+        let is_exempt = self.hook_slots.waiting().admits(hook_account(spec), 1, WAITING_EXEMPT);
+        if is_exempt { Ok(()) } else { self.check_room(spec) }
+    }
+
     /// Assigns free hook slots, to at most one hook of each command. Returns true if another pass should follow immediately.
     pub(super) fn assign_hooks(&mut self, now: Now) -> bool {
         if !self.hook_slots.take_due() || self.db.settings().paused().is_some() {

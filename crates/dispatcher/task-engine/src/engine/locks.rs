@@ -16,7 +16,7 @@ const JOB_KEY_PREFIX: &str = "\u{1}job ";
 
 impl Engine {
     /// Returns the lock for which the task has to wait, because its schedule forbids overlaps and another run has an open attempt.
-    pub fn overlap_lock(&self, task: &Task) -> Option<Limit> {
+    pub(super) fn overlap_lock(&self, task: &Task) -> Option<Limit> {
         let name = &task.spec.origin.as_deref().filter(|_| !is_fresh_trigger(task))?.schedule;
         let backfill_runs = || {
             let key = lock_key(name);
@@ -148,7 +148,7 @@ pub(super) fn concurrency_key(job: &JobName) -> String {
 }
 
 /// Returns the name of the job whose runs are counted under this key.
-pub fn limited_job(key: &str) -> Option<&str> {
+pub(super) fn limited_job(key: &str) -> Option<&str> {
     key.strip_prefix(JOB_KEY_PREFIX)
 }
 

@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// Explains a wait for the lock of another job or schedule. Returns `None` if the task does not wait for such a lock.
-    pub fn why_renamed(&self, task: &Task, lock: &Limit) -> Option<crate::Reason> {
+    pub(super) fn why_renamed(&self, task: &Task, lock: &Limit) -> Option<crate::Reason> {
         let own = match limited_job(&lock.key) {
             Some(_) => task.spec.rules().job.as_ref().map(concurrency_key),
             None => task.spec.origin.as_ref().map(|origin| lock_key(&origin.schedule)),

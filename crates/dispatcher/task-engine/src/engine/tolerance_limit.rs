@@ -13,7 +13,7 @@ impl Engine {
     ///
     /// # Errors
     /// The tolerance exceeds the limit.
-    pub fn check_tolerance(&self, spec: &TaskSpec) -> Result<(), ApiError> {
+    pub(super) fn check_tolerance(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         let max = self.settings.disconnect_tolerance_max;
         if spec.rules().disconnect_tolerance_ms.is_none_or(|ms| Duration::from_millis(ms) <= max) {
             return Ok(());

@@ -97,7 +97,7 @@ impl Engine {
     }
 
     /// Explains that another task with the same unique key is running. Returns `None` if none is.
-    pub fn why_not_unique(&self, task: &Task) -> Option<Reason> {
+    pub(super) fn why_not_unique(&self, task: &Task) -> Option<Reason> {
         let other = self.waiting.holders(&unique_lock_key(task)?).next()?.task;
         Some((
             format!("task {other} has the same unique key and is running"),

@@ -9,6 +9,7 @@ use proto::{AttemptId, NodeId};
 use task_store::Task;
 
 use super::Engine;
+use super::locks::limited_job;
 use super::unplaceable::why_unsupported;
 use crate::describe::{Reason, attribution, bounded};
 
@@ -189,8 +190,40 @@ impl Engine {
         ))
     }
 
+    /// Explains why a queued run does not start.
+    pub fn why_run_waits(&self, now: Now, task: &Task) -> Reason {
+        if self.db.settings().paused().is_some() {
+            return self.why_unassigned(now, &task.spec, None);
+        }
+        if let Some(reason) = self.why_not_unique(task) {
+            return reason;
+        }
+        let lock = self.run_lock(task);
+        let Some((lock, holder)) =
+            lock.as_ref().and_then(|lock| Some((lock, self.waiting.holders(&lock.key).next()?)))
+        else {
+            return ("the run is about to start".to_owned(), None);
+        };
+        if let Some(reason) = self.why_renamed(task, lock) {
+            return reason;
+        }
+        let reason = match limited_job(&lock.key) {
+            Some(job) => {
+                format!(
+                    "job {job} has reached its concurrency limit of {}; run {} is in progress",
+                    lock.max, holder.task
+                )
+            }
+            _ if self.overlap_lock(task).as_ref() == Some(lock) => {
+                format!("the run's schedule forbids overlapping runs, and task {} is running", holder.task)
+            }
+            _ => return self.why_limited(&lock.key, lock.max),
+        };
+        (reason, Some(format!("taskd task why {}", holder.task)))
+    }
+
     /// Explains that a lock is held or a limit is reached.
-    pub fn why_limited(&self, key: &str, max: u32) -> Reason {
+    fn why_limited(&self, key: &str, max: u32) -> Reason {
         let mut holders = self.waiting.holders(key);
         let count = holders.len();
         let Some(attempt) = holders.next() else {
