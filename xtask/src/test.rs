@@ -11,7 +11,7 @@ use crate::workspace::Workspace;
 use crate::{install, sdks, shell};
 
 /// The packages whose simulations grow with `TASKD_LONG`.
-const SIMULATIONS: &str = "package(dispatcher) | package(task-store) | package(vip)";
+const SIMULATIONS: &str = "package(dispatcher) | package(task-engine) | package(task-store) | package(vip)";
 
 #[derive(Args, Debug)]
 pub(crate) struct Options {

@@ -69,7 +69,13 @@ impl Core {
         now: Now,
         progress: &lifecycle::Progress,
     ) -> Self {
-        let mut engine = Box::new(Engine::recover(settings, db, fence, fresh, rng, now, progress));
+        let engine = Box::new(Engine::recover(settings, db, fence, fresh, rng, now, progress));
+        Self::with_controllers(engine, now, progress)
+    }
+
+    /// Recovers the controllers from the engine of a new term.
+    fn with_controllers(mut engine: Box<Engine>, now: Now, progress: &lifecycle::Progress) -> Self {
+        let fresh = engine.fleet().fresh;
         Self {
             hooks: Hooks::recover(&engine, progress),
             runs: Box::new(Runs::recover(&mut engine.control(), now, progress)),

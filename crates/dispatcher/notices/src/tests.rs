@@ -1,5 +1,10 @@
 //! Tests of the controllers with only the engine.
 
+mod callbacks;
+mod fixture;
+mod hook_slots;
+mod hooks;
+
 use lifecycle::Progress;
 use proto::TaskId;
 use proto::notify::{Event, Route};

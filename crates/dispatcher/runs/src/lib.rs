@@ -28,6 +28,8 @@ mod placing;
 mod resume;
 mod rounds;
 mod steps;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod views;

@@ -1,5 +1,14 @@
 //! Tests of the controller with only the engine.
 
+mod branches;
+mod cleanups;
+mod fixture;
+mod node_by_node;
+mod nodes;
+mod resume;
+mod steps;
+mod workspaces;
+
 use lifecycle::Progress;
 use proto::TaskId;
 use proto::job::{Job, JobStep, StepDependency};

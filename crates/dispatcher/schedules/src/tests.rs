@@ -1,12 +1,13 @@
 //! Tests of the controller with only the engine.
 
-use lifecycle::Progress;
+mod ticks;
+
 use proto::ScheduleId;
 use proto::backfill::{Backfill, BackfillRequest, NewBackfill};
 use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{TaskSpec, TaskState};
 use task_engine::Engine;
-use task_engine::testing::{Log, at};
+use task_engine::testing::{LeaderCore, Log, at};
 use task_store::{EventCursor, TaskEvent};
 
 use crate::{Schedules, TickRange};
@@ -18,8 +19,7 @@ struct Leader {
 
 impl Leader {
     fn elect(log: &mut Log) -> Self {
-        let mut engine = log.elect(at(1_000));
-        Self { schedules: Schedules::recover(&mut engine.control(), at(1_000), &Progress::default()), engine }
+        Self::from_engine(log.elect(at(1_000)), at(1_000))
     }
 
     /// Commits a schedule that ticks every ten seconds.

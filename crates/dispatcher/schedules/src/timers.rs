@@ -53,7 +53,7 @@ impl Schedules {
     }
 
     /// Parses the cron expression of a schedule and sets its timer.
-    pub fn load_schedule(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
+    pub(crate) fn load_schedule(&mut self, engine: &mut Control<'_>, now: Now, key: u128) {
         self.unload_schedule(engine, key);
         let Some(schedule) = engine.db().schedule_at(key) else { return };
         let progress = schedule.progress;

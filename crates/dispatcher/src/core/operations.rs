@@ -67,7 +67,7 @@ impl Core {
             state,
             drain: drain.cloned(),
             slots: runner.map_or(0, |runner| runner.capacity.slots),
-            used: runner.map_or(0, |runner| runner.used.saturating_sub(runner.hook_slots_used)),
+            used: runner.map_or(0, Runner::regular_slots_used),
             attempts,
             labels: runner.map(|runner| runner.capacity.labels.clone()).unwrap_or_default(),
             kinds: runner.map(|runner| runner.capacity.kinds.clone()).unwrap_or_default(),

@@ -22,7 +22,7 @@ mod rates;
 mod requeue;
 mod restore;
 mod reused_ids;
-pub(crate) mod schedules;
+mod schedules;
 mod submissions;
 mod sweep;
 mod waiting;
@@ -37,6 +37,7 @@ use proto::api::{ApiErrorKind, ListFilter, Submission, Submitted};
 use proto::level::Levels;
 use proto::task::{AttemptEnd, TaskSpec, TaskState, TaskView};
 use proto::{Epoch, TaskId};
+use task_engine::testing::sized;
 use tokio::sync::watch;
 
 use self::fake::FakeRunner;
@@ -44,8 +45,3 @@ use self::fixture::{FENCE, Term, is, lead, lead_on, lead_with, members_of, submi
 use self::memory::MemoryLog;
 use crate::Handle;
 use crate::config::Config;
-
-/// Returns the size of a test: `short` by default, and `long` if the environment variable `TASKD_LONG` is set.
-pub(crate) fn sized<T>(short: T, long: T) -> T {
-    if std::env::var_os("TASKD_LONG").is_some() { long } else { short }
-}

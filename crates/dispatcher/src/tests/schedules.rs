@@ -14,7 +14,7 @@ use proto::{ScheduleId, TaskId};
 
 use super::*;
 
-pub(crate) fn name() -> ScheduleName {
+pub(super) fn name() -> ScheduleName {
     "nightly".parse().expect("valid")
 }
 
@@ -23,7 +23,7 @@ pub(super) fn minutely(kind: &str) -> ScheduleSpec {
     ScheduleSpec::new("* * * * *", TaskSpec::new(kind, vec![]))
 }
 
-pub(crate) fn add(spec: ScheduleSpec, replace: bool) -> ScheduleOrder {
+pub(super) fn add(spec: ScheduleSpec, replace: bool) -> ScheduleOrder {
     ScheduleOrder::Add { name: name(), id: ScheduleId::from_u128(7), spec: Box::new(spec), replace }
 }
 

@@ -33,7 +33,7 @@ mod reused_ids;
 mod revocations;
 mod start_conditions;
 mod starts;
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod timers;
 mod tolerance_limit;

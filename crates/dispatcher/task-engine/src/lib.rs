@@ -53,6 +53,8 @@ mod engine;
 mod errors;
 mod incomplete;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 pub use placement::Now;
 
@@ -72,7 +74,7 @@ pub use self::engine::log_space::LogState;
 pub use self::engine::operations::stamp;
 pub use self::engine::requeue::Unmet;
 pub use self::engine::restore::{RestoreOptions, deferral};
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub use self::engine::testing;
 pub use self::engine::workers::WorkerSync;
 pub use self::engine::workers::outcomes::error_summary;

@@ -119,10 +119,16 @@ impl Runner {
             && self.acknowledged.is_some_and(|at| now.since(at) <= fresh)
     }
 
+    /// Returns the number of occupied slots other than hook slots.
+    #[inline]
+    pub fn regular_slots_used(&self) -> u32 {
+        self.used.saturating_sub(self.hook_slots_used)
+    }
+
     /// Returns the number of free slots according to the leader.
     #[inline]
     pub fn free(&self) -> u32 {
-        self.capacity.slots.saturating_sub(self.used.saturating_sub(self.hook_slots_used))
+        self.capacity.slots.saturating_sub(self.regular_slots_used())
     }
 
     /// Returns the number of slots that are available to new tasks; zero if the runner accepts no work.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use proto::status::LogStatus;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
+use task_engine::testing::capacity;
 
-use super::cluster::{Cluster, capacity};
+use super::Cluster;
 
 #[test]
 fn the_oldest_of_the_queue_lacks_a_slot_or_a_node_but_no_lock() {

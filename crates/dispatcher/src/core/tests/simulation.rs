@@ -39,6 +39,7 @@ use proto::task::{AttemptEnd, Condition, Dependency, Limit, LostPolicy, Rules, T
 use proto::{AttemptId, ClusterId, Epoch, FencingToken, Grant, Incarnation, NodeId, TaskId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use task_engine::testing::{LeaderCore, placement_model, sized};
 use task_engine::{Effect, Now, Settings};
 use task_store::{Database, Task, hook_of};
 
@@ -48,7 +49,6 @@ use self::one_way::Inbound;
 use crate::core::Core;
 use crate::core::bulk::Bulk;
 use crate::storage::{Change, Live};
-use crate::tests::sized;
 
 const FENCE_MS: u64 = 500;
 const SESSION_MS: u64 = 60;

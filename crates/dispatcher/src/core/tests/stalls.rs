@@ -8,8 +8,9 @@ use proto::schedule::{Overlap, ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::status::LogStatus;
 use proto::task::{Rules, TaskSpec};
 use schedules::StallCause;
+use task_engine::testing::capacity;
 
-use super::cluster::{Cluster, capacity};
+use super::Cluster;
 use crate::core::Gauges;
 
 const EVERY_SECOND: &str = "* * * * * *";

@@ -144,7 +144,7 @@ impl Engine {
     }
 
     /// Abandons those of `attempts` whose tasks may overlap.
-    pub fn requeue_now(&mut self, now: Now, attempts: Vec<AttemptId>, reason: &str) {
+    pub(crate) fn requeue_now(&mut self, now: Now, attempts: Vec<AttemptId>, reason: &str) {
         for attempt in attempts {
             if self.may_overlap(attempt) {
                 self.abandon(now, attempt, reason.to_owned());

@@ -31,7 +31,7 @@ impl Engine {
 
     /// Fires due timers, delivers task completions to their dependents, and checks for nodes that have left the cluster. Returns
     /// true if work remains for the next call.
-    pub fn catch_up(&mut self, now: Now) -> bool {
+    pub(crate) fn catch_up(&mut self, now: Now) -> bool {
         self.fire_timers(now);
         self.deliver_completions(now);
         self.requeue_gone_members(now);
@@ -39,7 +39,7 @@ impl Engine {
     }
 
     /// Assigns free slots to waiting tasks, in the order of the queue. Returns true if it stopped early to let other work run.
-    pub fn assign_waiting(&mut self, now: Now) -> bool {
+    pub(crate) fn assign_waiting(&mut self, now: Now) -> bool {
         let due = self.dispatch_due || self.fleet.has_opened();
         if !due || !self.fleet.any_free() || self.db.settings().paused().is_some() {
             return false;

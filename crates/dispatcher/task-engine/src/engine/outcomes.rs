@@ -42,7 +42,7 @@ impl Engine {
 
     /// Finishes an attempt that is known never to have run. Its task is queued again without consuming a retry. The attempt's
     /// number is not reused.
-    pub fn never_started(&mut self, now: Now, attempt: AttemptId, why: &str) {
+    pub(crate) fn never_started(&mut self, now: Now, attempt: AttemptId, why: &str) {
         self.finish_attempt(now, attempt, EndCause::NeverStarted.to_end(Some(why)), Budget::Free);
     }
 

@@ -55,7 +55,7 @@ impl Engine {
 
     /// Returns true if a queued task was released by the failure of a dependency that has been retried since, and has not failed
     /// again. A task that has started before, or that was itself retried, is examined only if it is a callback.
-    pub fn is_released_by_old_result(&self, task: &Task) -> bool {
+    pub(crate) fn is_released_by_old_result(&self, task: &Task) -> bool {
         let outdated = |dependency: &Dependency| {
             dependency.on != Condition::Success
                 && self.db.state_of(dependency.task).is_some_and(|state| !dependency.on.is_met_by(state))
@@ -115,13 +115,13 @@ impl Engine {
 
     /// Returns true if a completion has yet to be delivered to a task's dependents. No finished task may be purged until then,
     /// because the dependents still need its result.
-    pub fn has_pending_completions(&self) -> bool {
+    pub(crate) fn has_pending_completions(&self) -> bool {
         self.waiting.has_completions()
             || self.db.peek_events(self.cursor).iter().any(|it| matches!(it, TaskEvent::Finished(..)))
     }
 
     /// Delivers the completions of tasks to their dependents, which then start or are cancelled.
-    pub fn deliver_completions(&mut self, now: Now) {
+    pub(crate) fn deliver_completions(&mut self, now: Now) {
         for _ in 0..COMPLETIONS_MAX {
             let mut steps = Vec::new();
             for event in self.db.read_events(&mut self.cursor) {

@@ -1,22 +1,42 @@
-//! A fixture for testing controllers against the engine alone, and access to the engine's private state.
+//! Fixtures for the tests of the engine, its controllers and the dispatcher, and access to the engine's private state.
+//!
+//! Each fixture is generic over a [`LeaderCore`], so a test runs with only the controllers that it needs.
+//!
+//! | Fixture | Provides |
+//! |---|---|
+//! | [`Cluster`] | Nodes that send heartbeats and outcomes; [`queue_keys`] adds tasks that run in rounds |
+//! | [`workers::Leader`] | Worker sessions and their leases |
+//! | [`retention::Cluster`] | A standby, and a wall clock that advances by days |
+//! | [`Log`] | Successive leaders, for tests that call each stage themselves |
 
-use std::collections::BTreeMap;
+mod cluster;
+pub mod ledger;
+mod log;
+pub mod placement_model;
+pub mod queue_keys;
+pub mod retention;
+mod turn;
+pub mod workers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use attempts::{Attempts, Fence};
-use coord::log::Live;
-use lifecycle::Progress;
+use attempts::Attempts;
 use placement::{Fleet, Rates};
-use proto::level::{self, Levels};
+use proto::level::Levels;
 use proto::status::LogStatus;
 use proto::{ClusterId, Epoch, FencingToken};
-use rand::SeedableRng;
 use task_store::{Database, Retention};
 use tokio::sync::watch;
 
 use super::Engine;
 use crate::{Now, Settings};
+
+pub use coord::log::Change;
+
+pub use self::cluster::{Cluster, INCARNATION, Node, capacity, heartbeat, outcome};
+pub use self::log::Log;
+pub use self::turn::{EngineOnly, LeaderCore, recover};
 
 /// Mutable access to the fields of an [`Engine`].
 #[derive(Debug)]
@@ -67,38 +87,19 @@ pub fn settings() -> Settings {
     }
 }
 
-/// A task log in memory, from which successive leaders recover.
-#[derive(Debug, Default)]
-pub struct Log {
-    records: BTreeMap<u128, Live>,
-    epoch: u64,
+/// Returns the value of [`Settings::levels`] for a cluster at this feature level.
+pub fn levels(cluster: u32) -> watch::Receiver<Arc<Levels>> {
+    watch::channel(Arc::new(Levels { cluster, members: Vec::new() })).1
 }
 
-impl Log {
-    /// Returns the engine of the next leader, which has no nodes.
-    pub fn elect(&mut self, now: Now) -> Engine {
-        let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
-        let mut settings = Settings { levels: watch::channel(levels).1, ..settings() };
-        self.epoch += 1;
-        settings.token.epoch = Epoch(self.epoch);
-        let db = Database::replay(self.records.values().cloned()).expect("the engine wrote the records");
-        let fence = Fence::new(now.at, Duration::ZERO, settings.fence_after, Duration::ZERO);
-        let rng = SeedableRng::seed_from_u64(self.epoch);
-        Engine::recover(settings, db, fence, Duration::from_secs(3), rng, now, &Progress::default())
-    }
+/// Gives the core a log of this size, with the default proportion of reserve.
+pub fn set_budget(core: &mut impl LeaderCore, budget_bytes: u64) {
+    let bytes = core.db().required_bytes() + core.db().finished_bytes();
+    let log = LogStatus { bytes, live_bytes: bytes, budget_bytes, segments: 1, limit: None, key_bytes: None };
+    core.engine_mut().measure(log, budget_bytes / 8);
+}
 
-    /// Commits all changes of the engine.
-    pub fn commit(&mut self, engine: &mut Engine) {
-        self.commit_prefix(engine, usize::MAX);
-    }
-
-    /// Commits the first `count` changes of the engine, and loses the others.
-    pub fn commit_prefix(&mut self, engine: &mut Engine, count: usize) {
-        for coord::log::Change { key, revision, body, .. } in engine.take_changes().into_iter().take(count) {
-            match body {
-                Some(body) => self.records.insert(key, Live { key, revision, body }),
-                None => self.records.remove(&key),
-            };
-        }
-    }
+/// Returns the size of a test: `short` by default, and `long` if the environment variable `TASKD_LONG` is set.
+pub fn sized<T>(short: T, long: T) -> T {
+    if std::env::var_os("TASKD_LONG").is_some() { long } else { short }
 }

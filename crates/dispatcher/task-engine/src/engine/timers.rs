@@ -54,7 +54,7 @@ impl Engine {
     }
 
     /// Removes a task from the queue, and clears its timers.
-    pub fn stop_waiting(&mut self, id: TaskId) {
+    pub(crate) fn stop_waiting(&mut self, id: TaskId) {
         self.waiting.clear_queue_deadline(id);
         self.unblock(id);
         self.hook_slots.dequeue(id);

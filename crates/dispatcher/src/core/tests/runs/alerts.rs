@@ -4,9 +4,9 @@ use proto::config::Workload;
 use proto::job::Job;
 use proto::notify::{DeliveryError, Event, Route};
 use proto::task::{Condition, TaskSpec};
+use runs::testing::{call, command, on_all_nodes, step, workload};
 
-use super::fixture::{Leader, call, command, step, workload};
-use super::nodes::{on_all_nodes, set_absent};
+use super::fixture::Leader;
 use super::notices::{deliver, notifying};
 
 const NONE: [&str; 0] = [];
@@ -35,7 +35,7 @@ fn a_stalled_step_is_reported_once_while_another_runs_and_its_run_recovers() {
     second.task.labels.insert("node".to_owned(), "n2".to_owned());
     let job = Job { steps: vec![step("a", &[]), second, step("long", &[])], ..Job::default() };
     let mut leader = Leader::new(notifying(workload(job)));
-    set_absent(&mut leader, 2, true);
+    leader.cluster.set_absent(2, true);
     leader.pass(20_000);
     deliver(&mut leader);
     leader.submit(call());
@@ -50,7 +50,7 @@ fn a_stalled_step_is_reported_once_while_another_runs_and_its_run_recovers() {
     leader.fail_over();
     leader.pass(10_000);
     assert_eq!(deliver(&mut leader), NONE);
-    set_absent(&mut leader, 2, false);
+    leader.cluster.set_absent(2, false);
     leader.pass(2_000);
     leader.exit("b", 0, None);
     assert_eq!(deliver(&mut leader).last().unwrap(), "recovered job j");
@@ -72,7 +72,7 @@ fn a_step_that_works_through_its_tasks_is_not_stalled() {
 fn an_absent_node_does_not_hide_the_failure_of_another() {
     let mut leader = Leader::new(notifying(Workload::default()));
     leader.pass(2_000);
-    set_absent(&mut leader, 0, true);
+    leader.cluster.set_absent(0, true);
     leader.submit(on_all_nodes(None));
     leader.pass(32_000);
     leader.exit("t@n1", 0, None);

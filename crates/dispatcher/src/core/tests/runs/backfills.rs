@@ -6,9 +6,10 @@ use proto::config::PlannedSchedule;
 use proto::job::{Job, JobStep};
 use proto::operate::Quota;
 use proto::schedule::{Overlap, ScheduleSpec};
+use runs::testing::{call, step, workload};
 use schedules::TickRange;
 
-use super::fixture::{Leader, call, step, workload};
+use super::fixture::Leader;
 
 #[test]
 fn a_backfill_that_fills_a_quota_leaves_regular_runs_all_of_it() {

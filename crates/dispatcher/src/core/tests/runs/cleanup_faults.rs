@@ -10,10 +10,9 @@ use proto::task::{AttemptEnd, TaskState};
 use proto::{AttemptId, NodeId, TaskId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use runs::testing::{cleanup, on_all_nodes, step, workload};
 
-use super::cleanups::begin;
-use super::fixture::{Leader, cleanup, step, workload};
-use super::nodes::on_all_nodes;
+use super::fixture::{Leader, begin};
 use super::notices::notifying;
 
 /// Number of times that a run is resumed with faults. It must then succeed without them.

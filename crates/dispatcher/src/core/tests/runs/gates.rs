@@ -6,8 +6,9 @@ use proto::gate::{self, Gate, Signal, SignalReceipt};
 use proto::job::{AllowedFailures, Comparison, JobStep, Operand, Resume, Test};
 use proto::task::Condition::{Failure, Success};
 use proto::task::{TaskSpec, TaskState};
+use runs::testing::{call, cleanup, step, valid_job, workload};
 
-use super::fixture::{Leader, call, cleanup, step, valid_job, workload};
+use super::fixture::Leader;
 use super::notices::{deliver, notifying};
 
 fn waiting(gate: Gate, after: &str) -> JobStep {

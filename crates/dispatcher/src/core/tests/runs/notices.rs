@@ -5,9 +5,9 @@ use proto::job::Job;
 use proto::notify::{Event, Route};
 use proto::schedule::{Overlap, ScheduleSpec};
 use proto::task::{AttemptEnd, TaskSpec, TaskState};
+use runs::testing::{call, command, step, workload};
 
-use super::fixture::{Leader, call, command, step, workload};
-use super::nodes::set_absent;
+use super::fixture::Leader;
 
 pub(super) fn notifying(mut workload: Workload) -> Workload {
     let events = Event::ALL.into_iter().filter(|event| *event != Event::Succeeded).collect();
@@ -61,14 +61,14 @@ fn a_lost_node_and_a_moved_address_are_reported_once_even_if_the_leader_changes(
     let mut leader = Leader::new(notifying(Workload::default()));
     leader.core().observe_vip("web".to_owned(), Some("n0".parse().unwrap()), "");
     leader.pass(2_000);
-    set_absent(&mut leader, 0, true);
+    leader.cluster.set_absent(0, true);
     for expected in [&["vip_moved virtual IP web", "node_lost node n0"][..], &[]] {
         leader.fail_over();
         leader.core().observe_vip("web".to_owned(), Some("n1".parse().unwrap()), "");
         leader.pass(20_000);
         assert_eq!(deliver(&mut leader), expected);
     }
-    set_absent(&mut leader, 0, false);
+    leader.cluster.set_absent(0, false);
     leader.pass(2_000);
     assert_eq!(deliver(&mut leader), ["node_returned node n0"]);
 }

@@ -7,8 +7,9 @@ use proto::notify::Event;
 use proto::task::{AttemptEnd, Condition, TaskState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use runs::testing::{call, step, workload};
 
-use super::fixture::{Leader, call, step, workload};
+use super::fixture::Leader;
 use super::notices::notifying;
 
 fn random_job(rng: &mut StdRng) -> Job {

@@ -5,11 +5,11 @@ use proto::job::Job;
 use proto::schedule::{Overlap, ScheduleOrder, ScheduleSpec};
 use proto::task::{AttemptEnd, TaskSpec, TaskState};
 use proto::{ScheduleId, TaskId};
+use runs::testing::{call, command, step};
 use task_store::Owner;
 
+use super::fixture::Leader;
 use crate::core::Configuration;
-
-use super::fixture::{Leader, call, command, step};
 
 /// Returns jobs with `concurrency = 1`, each with its own command.
 fn jobs(names: &[&str]) -> Workload {
@@ -175,7 +175,7 @@ fn only_a_configured_schedule_delays_the_configured_schedules_of_another_owner()
 fn the_removal_of_a_schedule_writes_no_entry_that_release_2_would_reject() {
     for (level, expected) in [(2, 0), (3, 1)] {
         let mut leader = Leader::new(Workload::default());
-        leader.set_level(level);
+        leader.cluster.set_level(level);
         leader.configure(schedules(&["s"], Overlap::Forbid));
         leader.configure(Workload::default());
         assert_eq!(leader.core().db().entry_names(Owner::Jobs).count(), expected);

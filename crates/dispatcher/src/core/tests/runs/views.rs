@@ -1,23 +1,23 @@
 //! Lists agree with bulk operations, and are not distorted by purges.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proto::TaskId;
 use proto::api::ListFilter;
 use proto::bulk::{BulkAction, BulkDone, BulkOrder};
 use proto::config::PlannedSchedule;
 use proto::job::{Job, RunSummary};
-use proto::level::{self, Levels};
 use proto::schedule::{Overlap, RecentRun, ScheduleOrder, ScheduleSpec};
 use proto::task::Condition::Failure;
 use proto::task::{AttemptEnd, Limit, TaskSpec, TaskState};
+use proto::{TaskId, level};
+use runs::testing::{call, command, step, workload};
 use task_engine::Unmet;
+use task_engine::testing::levels;
 use task_store::Retention;
 
-use super::fixture::{Leader, call, command, step, workload};
+use super::fixture::Leader;
 use crate::core::Bulk;
 
 /// Returns a command of which two can run at a time, so that others are queued.
@@ -36,8 +36,7 @@ fn start() -> Leader {
     config.schedules.insert("s".parse().unwrap(), PlannedSchedule { spec, paused: None });
     let mut leader = Leader::new(config);
     let settings = leader.core().engine.internals().settings;
-    let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
-    settings.levels = tokio::sync::watch::channel(levels).1;
+    settings.levels = levels(level::FOURTH);
     settings.archive_backlog_bytes = Some(1 << 30);
     leader
 }

@@ -1,9 +1,9 @@
 //! The leader's promises in failsafe mode, and nodes that reach the leader but not ZooKeeper.
 
 use promises::{SharedLedger, Standing};
+use task_engine::testing::ledger::{ledger, promise};
 
 use super::*;
-use crate::core::tests::ledger::{ledger, promise};
 
 /// The choice for [`SimulatedCluster::submit`] that gives a task the policy `requeue-now`.
 const REQUEUE_NOW: u8 = 0;

@@ -69,10 +69,11 @@ impl SimulatedCluster {
     pub(super) fn turn(&mut self, fate: u8) {
         self.advance_bulk();
         let now = self.now();
-        self.core.run_schedules(now, &mut 1_000_000);
-        self.core.run_hooks(now, &mut 1_000_000);
+        self.core.schedules.advance(&mut self.core.engine.control(), now, &mut 1_000_000);
+        self.core.hooks.advance(&mut self.core.engine.control(), now, &mut 1_000_000);
         let before = self.bounds();
-        crate::core::tests::placing::dispatch(&mut self.core, now);
+        self.core.schedules.fire_timers(now);
+        placement_model::dispatch(&mut self.core.engine, now);
         self.check_assigned(&before);
         let batches = self.core.next_batches(now);
         for (number, batch) in batches.into_iter().enumerate() {

@@ -8,13 +8,31 @@ use proto::operate::{OperateOrder, Quota, Said};
 use proto::task::TaskState;
 use proto::worker::{TaskError, WorkerOutcome};
 use task_engine::Unmet;
+use task_engine::testing::workers::{KIND, Worker, task};
 
-use super::fixture::{KIND, Leader, Worker, task};
+use super::fixture::{Explain, Leader};
 use crate::core::Bulk;
 
 const BACKOFF_MS: u64 = 100_000;
 
-impl Leader {
+/// The actions of an operator and of a failing worker.
+trait Incidents {
+    fn limit(&mut self, running: u32);
+
+    fn pause(&mut self, is_paused: bool) -> bool;
+
+    /// Submits a task and fails its first attempt.
+    fn failing(&mut self, worker: &mut Worker, retries: u32, message: &str) -> TaskId;
+
+    fn fail_all(&mut self, worker: &mut Worker, message: &str);
+
+    fn groups(&self) -> Vec<String>;
+
+    /// Applies an action to the largest group, or only counts if `counted` is `None`.
+    fn act(&mut self, action: GroupAction, counted: Option<&BulkDone>) -> BulkDone;
+}
+
+impl Incidents for Leader {
     fn limit(&mut self, running: u32) {
         let quota = Quota { running: Some(running), ..Quota::default() };
         self.core.operate(self.now(), OperateOrder::SetQuota { kind: KIND.to_owned(), quota }).unwrap();
@@ -24,7 +42,6 @@ impl Leader {
         self.core.pause_kind(self.now(), KIND, is_paused.then(Said::default)).unwrap().changed
     }
 
-    /// Submits a task and fails its first attempt.
     fn failing(&mut self, worker: &mut Worker, retries: u32, message: &str) -> TaskId {
         let mut spec = task(&[]);
         spec.retries.max = retries;
@@ -49,7 +66,6 @@ impl Leader {
         groups.iter().map(|group| format!("{} {}+{}", group.error, group.retrying, group.failed)).collect()
     }
 
-    /// Applies an action to the largest group, or only counts if `counted` is `None`.
     fn act(&mut self, action: GroupAction, counted: Option<&BulkDone>) -> BulkDone {
         let id = self.core.db().failures(None).groups.remove(0).id.unwrap();
         let (mut order, scope) = action.request(id.parse().unwrap(), None);

@@ -8,6 +8,7 @@ use proto::workflow::{Continuation, Decision};
 use super::fixture::{
     Shop, cleanup, decision, error, fail, outcomes, run, signal, sleep, step, succeed, workflow,
 };
+use crate::core::tests::workers::fixture::Explain;
 
 /// Starts a workflow that has two cleanups, and waits for the step `a` while `b` runs.
 fn with_cleanups(spec: TaskSpec) -> (Shop, TaskId) {

@@ -1,20 +1,19 @@
 //! A leader with one worker, whose decisions a test makes or scripts.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use proto::api::ApiError;
 use proto::gate::{Signal, SignalReceipt, gate};
-use proto::level::{self, Levels};
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::{TaskError, WorkerEnd, WorkerOutcome, WorkerStart};
 use proto::workflow::{Cleanup, Continuation, Decision, NewStep, Registration, Replay, Work};
-use proto::{AttemptId, TaskId};
+use proto::{AttemptId, TaskId, level};
 use task_engine::Settings;
+use task_engine::testing::workers::{Worker, task};
+use task_engine::testing::{LeaderCore, levels, set_budget};
 use task_store::Task;
 
-use crate::core::tests::bounds::set_budget;
-use crate::core::tests::workers::fixture::{Leader, Worker, task};
+use crate::core::tests::workers::fixture::Leader;
 
 pub(super) const ORDER: &str = "shop.order";
 
@@ -92,8 +91,7 @@ impl Shop {
 
     pub(super) fn with(change: impl FnOnce(&mut Settings)) -> Self {
         let leader = Leader::with(|settings| {
-            let levels = Arc::new(Levels { cluster: level::FOURTH, members: Vec::new() });
-            settings.levels = tokio::sync::watch::channel(levels).1;
+            settings.levels = levels(level::FOURTH);
             change(settings);
         });
         let mut worker = Worker::new("w", 256);
@@ -114,8 +112,6 @@ impl Shop {
             leader.core.run_controllers(now, &mut room);
         }
         let response = leader.respond(&self.worker).unwrap();
-        leader.core.take_effects();
-        leader.core.take_feed().count();
         leader.commit(kept.unwrap_or(usize::MAX));
         if kept.is_some() {
             return leader.fail_over();

@@ -10,12 +10,13 @@ use proto::worker::WorkerOutcome;
 use proto::workflow::{Continuation, Decision, Replay};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use task_engine::testing::workers::KIND;
 use task_store::Database;
 
 use super::fixture::{
     ORDER, Shop, cleanup, decision, fail, name_of, outcomes, run, signal, sleep, step, succeed, workflow,
 };
-use crate::core::tests::workers::fixture::KIND;
+use crate::core::tests::workers::fixture::Explain;
 
 /// Replays a workflow that runs `a`, races `b` with `c`, and waits for a signal and `d`. It fails with `a` or `d`.
 fn replay(replay: &Replay) -> Decision {

@@ -13,11 +13,12 @@ use proto::operate::Said;
 use proto::task::{Limit, LostPolicy, TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
 use proto::workflow::{Continuation, Decision, NewStep, Work};
+use task_engine::testing::workers::{FENCE_MS, Worker, task};
 
 use self::fixture::{
     ORDER, Shop, cleanup, decision, error, outcomes, run, signal, sleep, step, succeed, workflow,
 };
-use super::fixture::{FENCE_MS, Leader, Worker, task};
+use super::fixture::{Explain, Leader};
 use crate::core::Configuration;
 
 fn step_with(name: &str, change: impl FnOnce(&mut TaskSpec)) -> NewStep {

@@ -5,9 +5,10 @@ use proto::operate::Quota;
 use proto::task::{TaskSpec, TaskState};
 use proto::worker::WorkerOutcome;
 use proto::workflow::{Decision, NewStep, Replay, Work};
+use task_engine::testing::workers::{KIND, task};
 
 use super::fixture::{ORDER, Shop, name_of, run, signal, step, succeed, workflow};
-use crate::core::tests::workers::fixture::{KIND, task};
+use crate::core::tests::workers::fixture::Explain;
 
 /// Size of the result of a large workflow, in bytes.
 const LARGE_BYTES: usize = 200_000;
