@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../crates/proto/client/tests/fuzz/connection.rs"]
+#[path = "../../../crates/proto/listener/tests/fuzz/connection.rs"]
 mod connection;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {

@@ -48,8 +48,7 @@ pub use submit::draw_id;
 pub use task::{PayloadError, Task};
 
 use crate::net::own_node::own_node;
-use crate::net::unix::WithSockets;
-use crate::net::{ConnectError, Identity, Peers, SharedNetwork, Tcp, parse_client_address};
+use crate::net::{ConnectError, Identity, Peers, SharedNetwork, Tcp, WithSockets, parse_client_address};
 
 /// The timeout for connecting to one address, after which the client tries the next.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);

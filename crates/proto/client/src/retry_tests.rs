@@ -8,25 +8,20 @@ use proto::api::{ApiClient, Via};
 use tarpc::context::Context;
 use tokio::time::Instant;
 
-use crate::net::{Identity, Limits, Listener, Tcp};
+use crate::net::tests::FakeListener;
 use crate::{CallError, Client, Repeat, TimeLimits};
 
 /// Accepts connections and closes each one after its handshake.
-async fn close_connections(mut listener: Listener) {
+async fn close_connections(mut listener: FakeListener) {
     loop {
         drop(listener.accept().await);
     }
 }
 
-async fn listen() -> Listener {
-    let identity = Identity::node("n1".parse().unwrap());
-    Listener::bind(&Tcp::shared(), "127.0.0.1:0".parse().unwrap(), identity, Limits::default()).await.unwrap()
-}
-
 #[tokio::test]
 async fn a_node_that_closes_every_connection_receives_few_requests() {
-    let listener = listen().await;
-    let client = Client::new(listener.local_addr().unwrap().to_string().parse().unwrap());
+    let listener = FakeListener::bind().await;
+    let client = Client::new(listener.address().parse().unwrap());
     let requests = std::cell::Cell::new(0);
     let status = |api: ApiClient, context: Context| {
         requests.set(requests.get() + 1);
@@ -46,8 +41,8 @@ async fn a_node_that_closes_every_connection_receives_few_requests() {
 
 #[tokio::test]
 async fn calls_that_fail_together_switch_to_the_next_node_once() {
-    let mut listener = listen().await;
-    let address = listener.local_addr().unwrap();
+    let mut listener = FakeListener::bind().await;
+    let address = listener.address();
     let client = Client::new(format!("{address},{address},{address}").parse().unwrap());
     let barrier = &tokio::sync::Barrier::new(3);
     let lost = move |_: ApiClient, _: Context| async move {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::{Caller, Opener};
-use client::net::{
-    Dialing, Door, Duplex, Encrypted, Origin, SharedNetwork, Visitor, encrypted_like, first_byte,
-};
+use client::net::{Dialing, Duplex, Encrypted, Origin, SharedNetwork, encrypted_like};
 use clock::{LogLimiter, SharedClock};
+use listener::{Door, Visitor, first_byte};
 use node_config::{exposed_ports, http_certificate, tls_credentials, tls_name};
 use proto::NodeId;
 use proto::status::EncryptionStatus;

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use client::net::{
-    Arrival, DEFAULT_SOCKET, Door, Identity, Incoming, Limits, Listener, SharedNetwork, Unread,
-};
+use client::net::{DEFAULT_SOCKET, Identity, SharedNetwork};
 use futures::future::OptionFuture;
+use listener::{Arrival, Door, Incoming, Limits, Listener, Unread};
 use nix::unistd::Uid;
 use proto::DEFAULT_PORT;
 use rustix::process::{Resource, getrlimit};

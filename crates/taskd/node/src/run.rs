@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use access::{Opener, Role};
 use audit::Recorded;
-use client::net::{Duplex, Incoming, Lane, Origin, Visitor, serve, serve_metered};
+use client::net::{Duplex, Lane, Origin};
 use clock::SharedClock;
 use failpoints::Failpoints;
+use listener::{Incoming, Visitor, serve, serve_metered};
 use proto::api::Api;
 use proto::hello::Service as Wanted;
 use proto::leader::LeaderRpc;

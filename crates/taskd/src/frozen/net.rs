@@ -1,8 +1,10 @@
 //! Sockets, handshake and codec of the RPC.
 
 pub use ::client::net::{
-    Accepted, Acceptor, Admission, Arrival, ConnectError, Connection, DEFAULT_SOCKET, Dialing, Dispatch,
-    Door, Duplex, Encrypted, Identity, IdentityConflict, Incoming, Limits, Listener, MessagePack, Network,
-    Origin, Peer, Peers, Rpc, SharedNetwork, Tcp, Unread, VERSION, Visitor, Wire, connect, connect_api,
-    connect_leader, connect_runner, first_byte, is_loopback, parse_address, serve,
+    Accepted, Acceptor, ConnectError, Connection, DEFAULT_SOCKET, Dialing, Dispatch, Duplex, Encrypted,
+    Identity, IdentityConflict, MessagePack, Network, Origin, Peer, Peers, Rpc, SharedNetwork, Tcp, VERSION,
+    Wire, connect, connect_api, connect_leader, connect_runner, is_loopback, parse_address,
+};
+pub use ::listener::{
+    Admission, Arrival, Door, Incoming, Limits, Listener, Unread, Visitor, first_byte, serve,
 };

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use client::net::Budget;
+use listener::Budget;
 use serde_json::Value;
 use task_spec::raw::compact;
 

@@ -8,7 +8,7 @@
 //! authorizes like any other call, and the response into JSON.
 //!
 //! **Invariant** no body is read before the caller's role is checked, and a large one only within the node's
-//! [`client::net::Budget`].
+//! [`listener::Budget`].
 //!
 //! | module | contents |
 //! |---|---|

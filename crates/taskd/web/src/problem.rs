@@ -4,7 +4,7 @@ use access::BadToken;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use client::net::Busy;
+use listener::Busy;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
 use proto::message::{ErrorCause, TOO_MANY_READS_SHOWN};
 use serde::Serialize;

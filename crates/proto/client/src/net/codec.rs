@@ -30,7 +30,7 @@ impl<T: DeserializeOwned> tokio_serde::Deserializer<T> for MessagePack {
 }
 
 /// Decodes a request or a response.
-pub(super) fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
+pub fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     check_deadline(frame)?;
     decode(frame)
 }
@@ -157,7 +157,7 @@ impl<'de> Visitor<'de> for Request<'_> {
 }
 
 /// Encodes `item` as one message.
-pub(super) fn encode<T: Serialize>(item: &T) -> io::Result<Bytes> {
+pub fn encode<T: Serialize>(item: &T) -> io::Result<Bytes> {
     rmp_serde::to_vec_named(item)
         .map(Bytes::from)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
@@ -167,11 +167,12 @@ pub(super) fn encode<T: Serialize>(item: &T) -> io::Result<Bytes> {
 const DEPTH_MAX: usize = 128;
 
 /// Decodes one message.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     read_with(bytes, PhantomData)
 }
 
-pub(super) fn read_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> io::Result<S::Value> {
+/// Decodes one message with `seed`.
+pub fn read_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> io::Result<S::Value> {
     let mut message = rmp_serde::Deserializer::from_read_ref(bytes);
     message.set_max_depth(DEPTH_MAX);
     seed.deserialize(&mut message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

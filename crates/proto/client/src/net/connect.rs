@@ -12,9 +12,9 @@ use proto::leader::LeaderRpcClient;
 use proto::runner::RunnerRpcClient;
 use tarpc::client::{Config, NewClient};
 
-use super::handshake::{HELLO_BYTES_MAX, HandshakeError, introduce};
-use super::serve::NODE_REQUESTS_MAX;
+use super::handshake::{HandshakeError, introduce};
 use super::unix::SCHEME;
+use super::wire::{self, NODE_REQUESTS_MAX};
 use super::{Duplex, Identity, Peer, SharedNetwork, Wire};
 
 /// The error message for a connection that is closed before the node has responded.
@@ -214,7 +214,7 @@ pub(super) async fn connect_over<C: Rpc>(
             Ok(stream) => stream,
             Err(source) => return Err(ConnectError::Unreachable { address, source }),
         };
-        let mut wire = Wire::new(stream, HELLO_BYTES_MAX);
+        let mut wire = wire::from_stream(stream);
         match introduce(&mut wire, identity, C::SERVICE).await {
             Ok(peer) => {
                 let (client, dispatch) = C::start(wire);

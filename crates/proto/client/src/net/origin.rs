@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+/// The user ID that the kernel reports for unmapped users (`/proc/sys/kernel/overflowuid`).
+pub const OVERFLOW_USER: u32 = 65_534;
+
 /// The origin of an accepted connection. All values come from the kernel, so the peer cannot forge them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {

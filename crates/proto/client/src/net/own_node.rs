@@ -8,10 +8,8 @@ use std::time::Duration;
 use nix::unistd::Uid;
 use proto::DEFAULT_PORT;
 
+use super::OVERFLOW_USER;
 use super::unix::{self, SCHEME};
-
-/// The user ID that the kernel reports for unmapped users (`/proc/sys/kernel/overflowuid`).
-pub(super) const OVERFLOW_USER: u32 = 65_534;
 
 /// The timeout for connecting to the socket.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);

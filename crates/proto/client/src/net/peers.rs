@@ -21,7 +21,7 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// The idle timeout for the services between nodes. It exceeds the interval of their periodic requests, so that these need no
 /// handshake.
-pub(super) const NODE_IDLE_MAX: Duration = Duration::from_secs(300);
+pub const NODE_IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// Pool of connections to other nodes. Clones share the connections, and [`close`](Self::close) closes all of them.
 #[derive(Clone, Debug)]

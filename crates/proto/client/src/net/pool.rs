@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::connect::{connect_over, duplicate};
-use super::handshake::SLOW_PEER_MAX;
 use super::traffic::Traffic;
+use super::wire::SLOW_PEER_MAX;
 use super::{ConnectError, Connection, Identity, Lane, Rpc, SharedNetwork};
 
 /// The number of addresses above which those without a connection are removed.

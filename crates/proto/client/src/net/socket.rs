@@ -10,15 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::FRAME_BYTES_MAX;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::frames::Frames;
-use super::rewound::rewound;
-use super::{MessagePack, Origin};
+use super::Origin;
 
 /// The kernel's timeouts for probing and closing a connection.
 #[derive(Clone, Copy, Debug)]
@@ -225,45 +221,4 @@ fn tune(stream: &TcpStream, timeouts: Timeouts) -> io::Result<()> {
         .with_retries(KEEPALIVE_RETRIES);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(timeouts.unacknowledged)
-}
-
-/// A connection that transfers whole messages instead of single bytes.
-pub struct Wire(pub(super) Framed<Box<dyn Duplex>, LengthDelimitedCodec>);
-
-impl Debug for Wire {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Wire")
-    }
-}
-
-impl Wire {
-    /// Wraps `stream`. Messages are limited to `frame_bytes_max` until [`transport`](Self::transport) is called, because the
-    /// first messages of a connection are small.
-    pub(super) fn new(stream: Box<dyn Duplex>, frame_bytes_max: usize) -> Self {
-        let codec = LengthDelimitedCodec::builder().max_frame_length(frame_bytes_max).new_codec();
-        Self(Framed::new(stream, codec))
-    }
-
-    /// Returns the underlying stream, including the bytes that were buffered but not decoded.
-    pub(super) fn unread(self) -> Box<dyn Duplex> {
-        let parts = self.0.into_parts();
-        rewound(parts.read_buf, parts.io)
-    }
-
-    /// Switches to the codec for a caller's requests, which does not trust the announced frame length when it allocates.
-    pub(super) fn requests(self) -> Framed<Box<dyn Duplex>, Frames> {
-        self.0.map_codec(|_| Frames)
-    }
-
-    /// Makes the connection ready for RPC requests, with messages of up to [`FRAME_BYTES_MAX`].
-    pub fn transport<Item, SinkItem>(
-        mut self,
-    ) -> tarpc::serde_transport::Transport<Box<dyn Duplex>, Item, SinkItem, MessagePack>
-    where
-        Item: serde::de::DeserializeOwned,
-        SinkItem: serde::Serialize,
-    {
-        self.0.codec_mut().set_max_frame_length(FRAME_BYTES_MAX);
-        tarpc::serde_transport::new(self.0, MessagePack)
-    }
 }

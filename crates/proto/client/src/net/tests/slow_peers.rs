@@ -1,12 +1,14 @@
 //! The pool's behavior toward peers that are slow, silent or failing. Time is paused, and the connections are in memory.
 
-use std::sync::Mutex;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 
+use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::super::handshake::{SLOW_PEER_MAX, receive};
+use super::super::wire::SLOW_PEER_MAX;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,10 +40,7 @@ impl Server {
     /// Completes the handshake of the latest connection.
     async fn welcome(&self) -> Wire {
         let stream = self.accepted.lock().unwrap().last_mut().unwrap().take().unwrap();
-        let mut wire = Wire::new(Box::new(stream), HELLO_BYTES_MAX);
-        let (_sender, mut evicted) = oneshot::channel();
-        receive(&mut wire, &identity("server", 1), SOON, &mut evicted, Ok(()), |_| Ok(())).await.unwrap();
-        wire
+        accept_handshake(Box::new(stream)).await
     }
 }
 
@@ -53,7 +52,7 @@ fn pool(server: Server) -> (Arc<Server>, Peers) {
 /// Sends a request that times out, as the callers of the pool do.
 async fn time_out(peers: &Peers) {
     if let Ok(client) = peers.leader("n1").await {
-        timeout(TIMEOUT, beat(&client, "n2")).await.unwrap_err();
+        timeout(TIMEOUT, client.prepare(tarpc::context::current())).await.unwrap_err();
     }
     forget_if_silent(peers, Service::Leader, "n1");
 }
@@ -71,8 +70,6 @@ async fn a_handshake_outlives_the_timeouts_of_its_callers() {
 
 #[tokio::test(start_paused = true)]
 async fn late_responses_keep_the_connection_and_lasting_silence_replaces_it() {
-    use futures::SinkExt as _;
-
     let (server, peers) = pool(Server::default());
     time_out(&peers).await;
     let mut wire = server.welcome().await;
@@ -81,7 +78,7 @@ async fn late_responses_keep_the_connection_and_lasting_silence_replaces_it() {
             time_out(&peers).await;
         }
         let message = Ok(proto::leader::LeaderRpcResponse::Prepare(Ok(())));
-        wire.0.send(encode(&tarpc::Response { request_id, message }).unwrap()).await.unwrap();
+        wire::send(&mut wire, &tarpc::Response { request_id, message }).await.unwrap();
         sleep(TIMEOUT).await;
     }
     assert_eq!(server.connections(), 1);

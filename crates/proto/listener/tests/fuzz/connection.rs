@@ -7,11 +7,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::net::{
-    Acceptor, Budget, Duplex, Identity, Limits, Listener, Network, SharedNetwork, VERSION, serve,
-    serve_metered,
-};
+use client::net::{Acceptor, Duplex, Identity, Network, SharedNetwork, VERSION};
 use futures::future::BoxFuture;
+use listener::{Budget, Limits, Listener, serve, serve_metered};
 use proto::api::{ApiRequest, ApiResponse};
 use proto::hello::{Hello, MAGIC, PROTOCOL, Service, Welcome};
 use proto::leader::{LeaderRpcRequest, LeaderRpcResponse};

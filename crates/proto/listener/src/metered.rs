@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use client::net::Duplex;
+use client::net::codec::{decode_frame, encode, read_with};
 use futures::stream::{self, BoxStream};
 use futures::{Sink, SinkExt as _, Stream, StreamExt as _};
 use serde::Deserialize;
@@ -16,9 +18,9 @@ use tarpc::{ClientMessage, RequestName, Response, ServerError};
 use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader, WriteHalf};
 use tokio_util::codec::FramedWrite;
 
-use super::codec::{decode_frame, encode, read_with};
-use super::frames::{Frames, checked};
-use super::{Budget, Duplex, Incoming, Reservation};
+use crate::frames::{Frames, checked};
+use crate::rewound::into_stream;
+use crate::{Budget, Incoming, Reservation};
 
 /// The maximum number of concurrent requests on one connection. Further requests are rejected and can be retried.
 const REQUESTS_MAX: usize = 1_024;
@@ -30,7 +32,7 @@ const FRAME_WITHIN: Duration = Duration::from_secs(30);
 /// about 600 in each of its 1,000 tasks.
 const VALUES_MAX: usize = 1_000_000;
 
-/// Serves the requests of one connection like [`serve`](super::serve()), and charges large ones to `caller` until they complete.
+/// Serves the requests of one connection like [`serve`](crate::serve()), and charges large ones to `caller` until they complete.
 /// Closes the connection if a request exceeds a limit, or if the budget does not become available in time.
 pub async fn serve_metered<S>(incoming: Incoming, answers: S, budget: Budget, caller: String)
 where
@@ -39,7 +41,7 @@ where
     S::Resp: serde::Serialize,
 {
     let Incoming { wire, permit, .. } = incoming;
-    BaseChannel::with_defaults(Transport::<S::Req>::new(wire.unread(), budget, caller))
+    BaseChannel::with_defaults(Transport::<S::Req>::new(into_stream(wire), budget, caller))
         .max_concurrent_requests(REQUESTS_MAX)
         .execute(Release(answers))
         .for_each_concurrent(None, |request| request)

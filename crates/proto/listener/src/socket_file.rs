@@ -18,6 +18,9 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::Instant;
 
+/// The target of this module's log events, as it appears in users' log filters.
+const LOG_TARGET: &str = "client::net::socket_file";
+
 /// Connections that may wait to be accepted. The kernel's own limit (`net.core.somaxconn`) may be lower.
 const BACKLOG: i32 = 1_024;
 
@@ -35,7 +38,7 @@ const TURN_RETRY: Duration = Duration::from_millis(10);
 
 /// The file of a socket that this process has bound. Dropping it removes the file, unless the file has been replaced.
 #[derive(Debug)]
-pub(super) struct SocketFile {
+pub(crate) struct SocketFile {
     path: PathBuf,
     /// An `O_PATH` descriptor, which prevents another file from reusing the inode number.
     handle: File,
@@ -46,7 +49,7 @@ pub(super) struct SocketFile {
 /// # Errors
 /// `AddrInUse` if another process is listening, and `AlreadyExists` if the path is not a socket. Also fails if permission is
 /// denied or the path is too long.
-pub(super) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
+pub(crate) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
     create_directory(path)?;
     let turn = Turn::wait(path).await?;
     match fs::symlink_metadata(path) {
@@ -73,7 +76,7 @@ pub(super) async fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)
 
 impl SocketFile {
     /// Returns a duplicate descriptor, which serves only to reserve an entry in the descriptor table.
-    pub(super) fn descriptor(&self) -> io::Result<File> {
+    pub(crate) fn descriptor(&self) -> io::Result<File> {
         self.handle.try_clone()
     }
 }
@@ -84,7 +87,7 @@ impl Drop for SocketFile {
         if is_at(&self.handle, &self.path)
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::debug!(path = %self.path.display(), %error, "cannot remove the socket file");
+            tracing::debug!(target: LOG_TARGET, path = %self.path.display(), %error, "cannot remove the socket file");
         }
     }
 }

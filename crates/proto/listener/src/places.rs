@@ -11,14 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use client::net::{OVERFLOW_USER, Origin};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::Origin;
-use super::own_node::OVERFLOW_USER;
 
 /// Peers whose connections are counted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Party {
+pub(crate) enum Party {
     /// Root, the node's own user, and peers whose user the kernel does not report, such as TCP peers.
     Unlimited,
     /// Any other user of this machine.
@@ -27,7 +25,7 @@ pub(super) enum Party {
 
 impl Party {
     /// Classifies a peer. The overflow ID represents all unmapped users, so it never counts as the node's own user.
-    pub(super) fn of(origin: Origin, own_user: u32) -> Self {
+    pub(crate) fn of(origin: Origin, own_user: u32) -> Self {
         match origin {
             Origin::Unix { user, .. } if user != 0 && (user != own_user || user == OVERFLOW_USER) => {
                 Self::User(user)
@@ -38,11 +36,11 @@ impl Party {
 }
 
 /// Number of connections of each party.
-pub(super) type Counts = BTreeMap<Party, usize>;
+pub(crate) type Counts = BTreeMap<Party, usize>;
 
 /// The limit that one more connection would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
-pub(super) enum Full {
+pub(crate) enum Full {
     /// The user has reached the limit for a single user.
     #[strum(to_string = "{max} for user {user}")]
     User { user: u32, max: usize },
@@ -56,7 +54,7 @@ pub(super) enum Full {
 
 impl Full {
     /// Checks that one more connection of `party` is within the limits for `max` slots.
-    pub(super) fn check(max: usize, taken: &Counts, party: Party) -> Result<(), Self> {
+    pub(crate) fn check(max: usize, taken: &Counts, party: Party) -> Result<(), Self> {
         let quarter = max / 4;
         if let Party::User(user) = party {
             let (max, users_max) = (quarter.max(1), max - quarter);
@@ -73,7 +71,7 @@ impl Full {
 
     /// Returns the party that must release a slot for a new connection of `party`: `party` itself if it is at its own limit,
     /// otherwise the one with the most slots. Root and the node's own user are never evicted for other users.
-    pub(super) fn yielding(self, taken: &Counts, party: Party) -> Option<Party> {
+    pub(crate) fn yielding(self, taken: &Counts, party: Party) -> Option<Party> {
         if matches!(self, Self::User { .. }) {
             return Some(party);
         }
@@ -83,7 +81,7 @@ impl Full {
     }
 
     /// Returns the message for a peer whose connection is rejected.
-    pub(super) fn open(self) -> String {
+    pub(crate) fn open(self) -> String {
         match self {
             Self::User { .. } | Self::Users { .. } => {
                 format!("too many connections (maximum {self}): close some connections or retry later")
@@ -95,26 +93,26 @@ impl Full {
     }
 
     /// Returns the message for a peer whose pending handshake is evicted.
-    pub(super) fn begun(self) -> String {
+    pub(crate) fn begun(self) -> String {
         format!("too many pending handshakes (maximum {self}): try again")
     }
 }
 
 /// The slots for open connections.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(crate) struct Places {
     max: usize,
     /// A semaphore for each party that has connections, with `max` permits.
     taken: BTreeMap<Party, Arc<Semaphore>>,
 }
 
 impl Places {
-    pub(super) fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { max: max.min(Semaphore::MAX_PERMITS), taken: BTreeMap::new() }
     }
 
     /// Acquires a slot, which is released when the permit is dropped.
-    pub(super) fn take(&mut self, party: Party) -> Result<OwnedSemaphorePermit, Full> {
+    pub(crate) fn take(&mut self, party: Party) -> Result<OwnedSemaphorePermit, Full> {
         let max = self.max;
         let taken = |places: &Semaphore| max - places.available_permits().min(max);
         self.taken.retain(|_, places| taken(places) > 0);

@@ -12,7 +12,7 @@ const RESERVED_BYTES_MIN: usize = 8 * 1024;
 /// Codec for frames of up to [`FRAME_BYTES_MAX`]. Memory for an incomplete frame grows with the bytes received. The codec of
 /// `tokio_util`, which writes the same frames, reserves all that a caller announces: 8 MiB for each connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Frames;
+pub(crate) struct Frames;
 
 impl Decoder for Frames {
     type Item = BytesMut;
@@ -43,7 +43,7 @@ impl Encoder<Bytes> for Frames {
     }
 }
 
-pub(super) fn checked(length: usize) -> io::Result<usize> {
+pub(crate) fn checked(length: usize) -> io::Result<usize> {
     if length <= FRAME_BYTES_MAX {
         return Ok(length);
     }

@@ -61,7 +61,7 @@ fn refused(stream: &mut UnixStream) -> Option<String> {
 }
 
 fn introduce(mut stream: UnixStream) -> Result<UnixStream, String> {
-    stream.write_all(&frame(&encode(&Identity::client().hello(Service::Leader)).unwrap())).unwrap();
+    stream.write_all(&frame(&encode(&hello(&Identity::client(), Service::Leader)).unwrap())).unwrap();
     refused(&mut stream).map_or(Ok(stream), Err)
 }
 

@@ -8,17 +8,20 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use client::net::{Acceptor, Duplex, Identity, Lane, SharedNetwork};
 use clock::LogLimiter;
 use nix::unistd::Uid;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::arrival::{Arrival, Caller, Door, Hall, Incoming};
-use super::handshake::Rejection;
-use super::places::{Counts, Full, Party, Places};
-use super::unix::UnixSocket;
-use super::{Acceptor, Duplex, Identity, Lane, SharedNetwork};
+use crate::arrival::{Arrival, Caller, Door, Hall, Incoming};
+use crate::handshake::Rejection;
+use crate::places::{Counts, Full, Party, Places};
+use crate::unix::UnixSocket;
+
+/// The target of this module's log events, as it appears in users' log filters.
+const LOG_TARGET: &str = "client::net::listener";
 
 /// The pause after `accept` fails. The usual cause, a lack of file descriptors, does not clear immediately.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -173,16 +176,16 @@ impl Listener {
                     Ok(Ok(arrival)) => return arrival,
                     Ok(Err((from, turned))) => self.log_limiter.turned(from, &turned),
                     Err(error) if error.is_cancelled() => self.log_limiter.say(|more| {
-                        tracing::warn!(more, "aborted a pending handshake to make room for new connections");
+                        tracing::warn!(target: LOG_TARGET, more, "aborted a pending handshake to make room for new connections");
                     }),
-                    Err(error) => tracing::error!(%error, "handshake task failed"),
+                    Err(error) => tracing::error!(target: LOG_TARGET, %error, "handshake task failed"),
                 },
                 accepted = self.source.accept() => {
                     match accepted {
                         Ok((stream, caller)) => self.begin(stream, caller),
                         Err(error) => {
                             self.log_limiter.say(|more| {
-                                tracing::warn!(%error, more, "cannot accept a connection; continuing");
+                                tracing::warn!(target: LOG_TARGET, %error, more, "cannot accept a connection; continuing");
                             });
                             tokio::time::sleep(ACCEPT_PAUSE).await;
                         }
@@ -270,18 +273,20 @@ impl RejectionLog {
 
     fn turned(&mut self, from: Caller, turned: &Rejection) {
         match turned {
-            Rejection::Silent => tracing::debug!(%from, "the client closed the connection without sending data"),
+            Rejection::Silent => {
+                tracing::debug!(target: LOG_TARGET, %from, "the client closed the connection without sending data");
+            }
             Rejection::NotTaskd(what) => self.say(|more| {
-                tracing::warn!(%from, more, "closed a connection that does not use the taskd protocol: {what}");
+                tracing::warn!(target: LOG_TARGET, %from, more, "closed a connection that does not use the taskd protocol: {what}");
             }),
             Rejection::Http => self.say(|more| {
-                tracing::warn!(%from, more, "closed an HTTP connection to the RPC port: HTTP is served on http.listen");
+                tracing::warn!(target: LOG_TARGET, %from, more, "closed an HTTP connection to the RPC port: HTTP is served on http.listen");
             }),
             Rejection::Tls => self.say(|more| {
-                tracing::warn!(%from, more, "closed a TLS connection: this node has no certificate (tls.cert)");
+                tracing::warn!(target: LOG_TARGET, %from, more, "closed a TLS connection: this node has no certificate (tls.cert)");
             }),
             Rejection::Refused(reason) => self.say(|more| {
-                tracing::warn!(%from, more, "rejected a connection: {reason}");
+                tracing::warn!(target: LOG_TARGET, %from, more, "rejected a connection: {reason}");
             }),
         }
     }

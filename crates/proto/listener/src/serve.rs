@@ -1,14 +1,13 @@
 //! Serves the requests of one connection.
 
+use client::net::MessagePack;
+use client::net::wire::{NODE_REQUESTS_MAX, into_framed};
 use futures::StreamExt;
 use tarpc::server::{BaseChannel, Channel, Serve};
 use tarpc::{ClientMessage, RequestName, Response};
 
-use super::{Incoming, MessagePack};
-
-/// The maximum number of concurrent requests on one connection from a node. Further requests are rejected and can be retried. The
-/// limit allows a forwarded long poll for each HTTP connection of that node.
-pub(super) const NODE_REQUESTS_MAX: usize = 16_384;
+use crate::Incoming;
+use crate::frames::Frames;
 
 /// Serves the requests of one connection until the peer disconnects. All requests run within this future and are canceled when it
 /// is dropped, so longer work belongs in separate tasks.
@@ -20,7 +19,7 @@ where
 {
     let Incoming { wire, permit, .. } = incoming;
     let transport = tokio_serde::Framed::<_, ClientMessage<S::Req>, Response<S::Resp>, _>::new(
-        wire.requests(),
+        into_framed(wire).map_codec(|_| Frames),
         MessagePack,
     );
     BaseChannel::with_defaults(transport)

@@ -4,14 +4,16 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use client::net::wire::{self, DEADLINE, SLOW_PEER_MAX};
+use client::net::{Duplex, Identity, Origin, Peer, Wire};
 use proto::NodeId;
 use proto::hello::{Hello, Service};
 use tls::{Certificate, Tls};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::handshake::{DEADLINE, HELLO_BYTES_MAX, Rejection, SLOW_PEER_MAX, receive, refuse};
-use super::places::{Full, Party, Places};
-use super::{Duplex, Identity, Origin, Peer, Wire};
+use crate::handshake::{Rejection, receive, refuse};
+use crate::places::{Full, Party, Places};
+use crate::rewound::into_stream;
 
 /// An accepted connection that has completed the handshake.
 #[derive(Debug)]
@@ -26,7 +28,7 @@ pub struct Incoming {
     pub certificate: Option<Certificate>,
     /// The connection, ready for requests.
     pub wire: Wire,
-    /// Counts the connection against [`Limits::connections_max`](super::Limits::connections_max). Hold it for the lifetime of the
+    /// Counts the connection against [`Limits::connections_max`](crate::Limits::connections_max). Hold it for the lifetime of the
     /// connection.
     pub permit: OwnedSemaphorePermit,
 }
@@ -87,10 +89,10 @@ impl fmt::Debug for Door {
 
 /// The peer of an accepted connection.
 #[derive(Clone, Copy)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     /// `None` for a Unix socket.
-    pub(super) address: Option<SocketAddr>,
-    pub(super) origin: Origin,
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) origin: Origin,
 }
 
 impl fmt::Display for Caller {
@@ -108,24 +110,24 @@ impl fmt::Display for Caller {
 
 /// The listener's state that the handshake of one connection needs.
 #[derive(Debug)]
-pub(super) struct Hall {
-    pub(super) identity: Identity,
-    pub(super) places: Arc<Mutex<Places>>,
-    pub(super) http: bool,
-    pub(super) door: Option<Door>,
+pub(crate) struct Hall {
+    pub(crate) identity: Identity,
+    pub(crate) places: Arc<Mutex<Places>>,
+    pub(crate) http: bool,
+    pub(crate) door: Option<Door>,
 }
 
 impl Hall {
     /// Reads the first message of a plaintext or TLS connection and responds to it. A message on `told_to_leave` rejects the
     /// connection with that reason.
-    pub(super) async fn receive(
+    pub(crate) async fn receive(
         self,
         stream: Box<dyn Duplex>,
         caller: Caller,
         party: Party,
         mut told_to_leave: oneshot::Receiver<String>,
     ) -> Result<Arrival, Rejection> {
-        let mut wire = Wire::new(stream, HELLO_BYTES_MAX);
+        let mut wire = wire::from_stream(stream);
         let told = &mut told_to_leave;
         let door = self.ask_door(caller, None, None);
         let admit = |hello: &Hello| self.admit(hello, caller, party, None);
@@ -133,7 +135,7 @@ impl Hall {
             Ok((hello, permit)) => Ok(arrived(hello, caller, None, wire, permit)),
             Err(Rejection::Http) if self.http => match self.place(party) {
                 Ok(permit) => {
-                    Ok(Arrival::Http(Unread { stream: wire.unread(), origin: caller.origin, permit }))
+                    Ok(Arrival::Http(Unread { stream: into_stream(wire), origin: caller.origin, permit }))
                 }
                 Err(full) => Err(Rejection::Refused(full)),
             },
@@ -141,7 +143,7 @@ impl Hall {
                 let door = self.door.as_ref().filter(|door| door.tls.credentials().is_some());
                 let door = door.ok_or(Rejection::Tls)?;
                 let encrypted = tokio::select! {
-                    encrypted = tokio::time::timeout(SLOW_PEER_MAX, door.tls.accept(wire.unread())) => encrypted,
+                    encrypted = tokio::time::timeout(SLOW_PEER_MAX, door.tls.accept(into_stream(wire))) => encrypted,
                     Ok(reason) = &mut *told => return Err(Rejection::Refused(reason)),
                 };
                 let encrypted = match encrypted {
@@ -157,7 +159,7 @@ impl Hall {
                 };
                 let certificate = encrypted.other().clone();
                 let refusal = encrypted.refusal().map(str::to_owned);
-                let mut wire = Wire::new(Box::new(encrypted), HELLO_BYTES_MAX);
+                let mut wire = wire::from_stream(Box::new(encrypted));
                 if let Some(refusal) = refusal {
                     return Err(refuse(&mut wire, refusal).await);
                 }
