@@ -134,7 +134,9 @@ fn limits<T: DeserializeOwned + Default>(
             let number = json::whole(&value).and_then(|number| u64::try_from(number).ok());
             let percent = || value.trim().strip_suffix('%')?.parse().ok();
             match name.rsplit('_').next() {
-                Some("bytes") => number.map_or_else(|| text::parse_bytes(&value), Ok),
+                Some("bytes") => {
+                    number.map_or_else(|| text::parse_bytes(&value).map_err(|error| error.to_string()), Ok)
+                }
                 Some("percent") => number
                     .or_else(percent)
                     .ok_or_else(|| format!("invalid percentage {value:?}: expected a number such as 150")),

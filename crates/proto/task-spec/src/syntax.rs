@@ -213,7 +213,7 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
 /// # Errors
 /// The text is not such a size.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    match text::parse_bytes(text)? {
+    match text::parse_bytes(text).map_err(|error| error.to_string())? {
         0 => Err(format!("invalid size {text:?}: must be greater than 0")),
         bytes => Ok(bytes),
     }

@@ -30,7 +30,7 @@ use std::fmt;
 use jiff::Timestamp;
 
 use self::expression::Expression;
-pub use self::local::{local_time, parse_period};
+pub use self::local::{InvalidPeriod, local_time, parse_period};
 use self::rule::Rule;
 use self::zone::{OffsetPeriod, Zone};
 

@@ -6,25 +6,34 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
+use crate::Invalid;
 use crate::zone::Zone;
 
 /// The length of a date such as `2026-12-01`.
 const DATE_BYTES: usize = 10;
+
+/// The reason why a date or a time is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPeriod {
+    /// The time zone is unknown.
+    #[error(transparent)]
+    Zone(Invalid),
+    /// The text is neither a date nor a time from 1970 on. Contains an excerpt of the text.
+    #[error(
+        "invalid time {0:?}: expected a date such as 2026-12-01, or a time such as \"2026-12-01 03:30\" or \
+         2026-12-01T03:30:00+01:00"
+    )]
+    Time(String),
+}
 
 /// Returns the first and the last millisecond that a date or a time denotes: a whole day, or one second. Without an offset, the
 /// text is in `zone`. A time that occurs twice spans both occurrences, and a skipped time is the moment of the change.
 ///
 /// # Errors
 /// The zone is unknown, or the text is neither a date nor a time from 1970 on.
-pub fn parse_period(text: &str, zone: &str) -> Result<RangeInclusive<u64>, String> {
-    let zone = Zone::parse(zone).map_err(|error| error.to_string())?;
-    period(text, zone.rules()).ok_or_else(|| {
-        format!(
-            "invalid time {:?}: expected a date such as 2026-12-01, or a time such as \"2026-12-01 03:30\" or \
-             2026-12-01T03:30:00+01:00",
-            text::excerpt(text, 60)
-        )
-    })
+pub fn parse_period(text: &str, zone: &str) -> Result<RangeInclusive<u64>, InvalidPeriod> {
+    let zone = Zone::parse(zone).map_err(InvalidPeriod::Zone)?;
+    period(text, zone.rules()).ok_or_else(|| InvalidPeriod::Time(text::excerpt(text, 60)))
 }
 
 fn period(text: &str, zone: &TimeZone) -> Option<RangeInclusive<u64>> {

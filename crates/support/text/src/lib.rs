@@ -29,6 +29,6 @@ pub use pattern::matches_pattern;
 pub use phrase::{
     and, count, counted, date_in_seconds, excerpt, hex, in_parentheses, plural, seconds, with_causes,
 };
-pub use size::parse_bytes;
+pub use size::{InvalidSize, parse_bytes};
 pub use suggestion::{nearest, unknown_field};
 pub use time::{NoTime, parse_time};

@@ -1,11 +1,29 @@
 //! Parses human-readable sizes.
 
+use thiserror::Error;
+
+/// Error for a text that is not a size.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum InvalidSize {
+    /// The text is not a number with a known unit, or the size does not fit into 64 bits.
+    #[error("invalid size {0:?}: expected a value such as 65536, 512M or 2GiB")]
+    Malformed(String),
+    /// The unit, such as `MB`, could also mean powers of 1000.
+    #[error("ambiguous size {text:?} (powers of 1000 or 1024): use {letter}iB for powers of 1024")]
+    Ambiguous {
+        /// The rejected text.
+        text: String,
+        /// The first letter of the unit, in upper case.
+        letter: char,
+    },
+}
+
 /// Parses a number of bytes with an optional unit. Each unit is 1024 times the previous one.
 ///
 /// # Errors
 /// The text is not a size, or its unit could also mean powers of 1000.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("invalid size {text:?}: expected a value such as 65536, 512M or 2GiB");
+pub fn parse_bytes(text: &str) -> Result<u64, InvalidSize> {
+    let wrong = || InvalidSize::Malformed(text.to_owned());
     let text = text.trim();
     let (number, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
@@ -17,9 +35,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "t" | "tib" => 40,
         "kb" | "mb" | "gb" | "tb" => {
             let letter = unit.trim().chars().next().unwrap_or_default().to_ascii_uppercase();
-            return Err(format!(
-                "ambiguous size {text:?} (powers of 1000 or 1024): use {letter}iB for powers of 1024"
-            ));
+            return Err(InvalidSize::Ambiguous { text: text.to_owned(), letter });
         }
         _ => return Err(wrong()),
     };
@@ -57,8 +73,8 @@ mod tests {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
         for bad in ["", "KiB", "x", "5Q", "-1", "1.5", "1.5.5G", ".G", "99999999999GiB", "1e3"] {
-            assert!(parse_bytes(bad).unwrap_err().contains("invalid size"), "{bad:?}");
+            assert!(parse_bytes(bad).unwrap_err().to_string().contains("invalid size"), "{bad:?}");
         }
-        assert!(parse_bytes("5MB").unwrap_err().contains("use MiB for powers of 1024"));
+        assert!(parse_bytes("5MB").unwrap_err().to_string().contains("use MiB for powers of 1024"));
     }
 }
