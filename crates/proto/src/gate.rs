@@ -83,7 +83,7 @@ impl Signal {
     /// # Errors
     /// Returns a message that describes the first problem.
     pub fn check(&self) -> Result<(), String> {
-        check_name(&self.name)?;
+        check_name(&self.name).map_err(|error| error.to_string())?;
         if self.value.len() > VALUE_BYTES_MAX {
             let bytes = self.value.len();
             return Err(format!(
@@ -124,14 +124,21 @@ pub struct SignalReceipt {
     pub rejected: bool,
 }
 
+/// The error for a name that [`check_name`] rejects.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid name {name:?}: expected 1 to {NAME_BYTES_MAX} bytes of printable text")]
+pub struct InvalidName {
+    /// The rejected name, truncated to [`NAME_BYTES_MAX`].
+    pub name: String,
+}
+
 /// Validates the name of a signal, or of a workflow's step or value.
 ///
 /// # Errors
 /// The name is empty or too long, or contains a control character.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), InvalidName> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control) {
         return Ok(());
     }
-    let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
-    Err(format!("invalid name {name:?}: expected 1 to {NAME_BYTES_MAX} bytes of printable text"))
+    Err(InvalidName { name: name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned() })
 }

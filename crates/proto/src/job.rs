@@ -47,15 +47,20 @@ pub fn is_run(spec: &TaskSpec) -> bool {
     rules.job.is_some() || rules.workflow || rules.fan_out.as_ref().is_some_and(|fan_out| fan_out.all_nodes)
 }
 
+/// The error for a run's payload that does not consist of parameters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the parameters must be a JSON object of strings")]
+pub struct MalformedParams;
+
 /// Parses the payload of a task that runs a job.
 ///
 /// # Errors
 /// The payload is neither empty nor a JSON object of strings.
-pub fn params(payload: &[u8]) -> Result<BTreeMap<String, String>, String> {
+pub fn params(payload: &[u8]) -> Result<BTreeMap<String, String>, MalformedParams> {
     if payload.is_empty() {
         return Ok(BTreeMap::new());
     }
-    serde_json::from_slice(payload).map_err(|_| "the parameters must be a JSON object of strings".to_owned())
+    serde_json::from_slice(payload).map_err(|_| MalformedParams)
 }
 
 /// The maximum size of the names and values that [`brief_params`] returns, in bytes.

@@ -204,8 +204,11 @@ fn check_step(step: &JobStep, report: &mut Report) {
     ]);
     if report.problems.len() == before {
         let valid = task.check().map_err(|error| error.to_string());
-        let valid = valid.and_then(|()| check_keys(rules));
-        if let Err(error) = valid.and_then(|()| check_run_options(task, step.for_each.is_some())) {
+        let valid = valid.and_then(|()| check_keys(rules).map_err(|error| error.to_string()));
+        let has_items = step.for_each.is_some();
+        let valid =
+            valid.and_then(|()| check_run_options(task, has_items).map_err(|error| error.to_string()));
+        if let Err(error) = valid {
             report.add("", error);
         }
     }

@@ -72,47 +72,87 @@ impl fmt::Display for Rate {
     }
 }
 
+/// The reason why the [`QueueKeys`] of a task are rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidKeys {
+    /// A key is an empty string.
+    #[error("the {name} key is empty: check for an unset variable, or omit the key")]
+    Empty {
+        /// The purpose of the key: `rate`, `fairness` or `unique`.
+        name: &'static str,
+    },
+    /// A key exceeds the maximum length.
+    #[error("the {name} key is too long ({bytes} bytes, maximum {KEY_BYTES_MAX})")]
+    TooLong {
+        /// The purpose of the key: `rate`, `fairness` or `unique`.
+        name: &'static str,
+        /// The length of the key.
+        bytes: usize,
+    },
+    /// The rate allows no starts.
+    #[error("the rate must allow at least 1 start")]
+    ZeroRate,
+    /// The rate's period is zero or longer than a day.
+    #[error("the period of the rate is out of range: expected 1ms to 1d")]
+    RatePeriod,
+    /// The task has a rate key but no rate.
+    #[error("a rate key requires a rate, such as 100/m")]
+    NoRate,
+    /// The task has a maximum debounce delay but no debounce delay.
+    #[error("a maximum debounce delay requires a debounce delay")]
+    NoDebounce,
+    /// The task has a debounce delay but no unique key.
+    #[error("a debounce delay requires a unique key")]
+    NoUniqueKey,
+    /// The task has a debounce delay, and also a start time or a delay.
+    #[error("cannot combine a debounce delay with a start time or a delay")]
+    DebounceWithStart,
+    /// The debounce delay is zero.
+    #[error("the debounce delay must be greater than zero: omit it to disable debouncing")]
+    ZeroDebounce,
+    /// The debounce delay or its maximum exceeds [`Rules::DELAY_MS_MAX`].
+    #[error("the debounce delay must not exceed 10 years")]
+    DebounceTooLong,
+    /// The maximum debounce delay is below the debounce delay.
+    #[error("the maximum debounce delay must not be shorter than the debounce delay")]
+    DebounceMaxTooShort,
+}
+
 /// Validates the queue keys of a task. This is separate from [`TaskSpec::check`](super::TaskSpec::check), whose error type cannot
 /// gain variants.
 ///
 /// # Errors
-/// Returns a message that describes the first invalid value or combination.
-pub fn check_keys(rules: &Rules) -> Result<(), String> {
+/// Returns the first invalid value or combination.
+pub fn check_keys(rules: &Rules) -> Result<(), InvalidKeys> {
     let Some(keys) = rules.keys.as_deref() else { return Ok(()) };
     for (name, key) in [("rate", &keys.rate_key), ("fairness", &keys.fair), ("unique", &keys.unique)] {
         match key.as_deref().map(str::len) {
-            Some(0) => {
-                return Err(format!("the {name} key is empty: check for an unset variable, or omit the key"));
-            }
+            Some(0) => return Err(InvalidKeys::Empty { name }),
             Some(bytes) if bytes > KEY_BYTES_MAX => {
-                return Err(format!("the {name} key is too long ({bytes} bytes, maximum {KEY_BYTES_MAX})"));
+                return Err(InvalidKeys::TooLong { name, bytes });
             }
             _ => {}
         }
     }
     let rate = match keys.rate {
-        Some(Rate { count: 0, .. }) => Some("the rate must allow at least 1 start"),
-        Some(rate) if !(1..=DAY_MS).contains(&rate.period_ms) => {
-            Some("the period of the rate is out of range: expected 1ms to 1d")
-        }
-        None if keys.rate_key.is_some() => Some("a rate key requires a rate, such as 100/m"),
+        Some(Rate { count: 0, .. }) => Some(InvalidKeys::ZeroRate),
+        Some(rate) if !(1..=DAY_MS).contains(&rate.period_ms) => Some(InvalidKeys::RatePeriod),
+        None if keys.rate_key.is_some() => Some(InvalidKeys::NoRate),
         _ => None,
     };
     let debounce = match (keys.debounce_ms, keys.debounce_max_ms) {
         (None, None) => None,
-        (None, Some(_)) => Some("a maximum debounce delay requires a debounce delay"),
-        (Some(_), _) if keys.unique.is_none() => Some("a debounce delay requires a unique key"),
+        (None, Some(_)) => Some(InvalidKeys::NoDebounce),
+        (Some(_), _) if keys.unique.is_none() => Some(InvalidKeys::NoUniqueKey),
         (Some(_), _) if rules.delay_ms.is_some() || rules.start_at_ms.is_some() => {
-            Some("cannot combine a debounce delay with a start time or a delay")
+            Some(InvalidKeys::DebounceWithStart)
         }
-        (Some(0), _) => Some("the debounce delay must be greater than zero: omit it to disable debouncing"),
+        (Some(0), _) => Some(InvalidKeys::ZeroDebounce),
         (Some(ms), max) if ms.max(max.unwrap_or(0)) > Rules::DELAY_MS_MAX => {
-            Some("the debounce delay must not exceed 10 years")
+            Some(InvalidKeys::DebounceTooLong)
         }
-        (Some(ms), Some(max)) if max < ms => {
-            Some("the maximum debounce delay must not be shorter than the debounce delay")
-        }
+        (Some(ms), Some(max)) if max < ms => Some(InvalidKeys::DebounceMaxTooShort),
         (Some(_), _) => None,
     };
-    rate.or(debounce).map_or(Ok(()), |problem| Err(problem.to_owned()))
+    rate.or(debounce).map_or(Ok(()), Err)
 }

@@ -1,7 +1,7 @@
 //! Validation of the options for jobs, for workflows, for fan-out, for timing and for failure callbacks.
 
 use super::{LostPolicy, Retries, Rules, TaskSpec};
-use crate::job::{self, ITEMS_MAX, PARAMS_MAX, PAYLOAD_BYTES_MAX};
+use crate::job::{self, ITEMS_MAX, MalformedParams, PARAMS_MAX, PAYLOAD_BYTES_MAX};
 
 /// The longest stop grace, in milliseconds. It bounds the time for which a cancelled attempt occupies its slot.
 const STOP_GRACE_MS_MAX: u64 = 3_600_000;
@@ -9,19 +9,55 @@ const STOP_GRACE_MS_MAX: u64 = 3_600_000;
 /// The longest disconnect tolerance that a node can permit, in milliseconds (30 days).
 const TOLERANCE_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
+/// The reason why [`check_run_options`] rejects a task.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidRunOptions {
+    /// `on_failure_kind` is not a valid kind. Contains the message of [`check_kind`](crate::operate::check_kind).
+    #[error("{0}")]
+    CallbackKind(String),
+    /// An option is out of range, or conflicts with another one. Contains the rule that the task violates.
+    #[error("{0}")]
+    Rule(&'static str),
+    /// The payload of a run exceeds [`PAYLOAD_BYTES_MAX`].
+    #[error(
+        "{what} must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data on shared storage and pass its path"
+    )]
+    PayloadTooLarge {
+        /// The meaning of the payload for this type of run.
+        what: &'static str,
+        /// The size of the payload.
+        bytes: usize,
+    },
+    /// A workflow has the named option, which applies to attempts.
+    #[error("cannot use {0} with a workflow: set this in its steps")]
+    NotForWorkflow(&'static str),
+    /// A task that runs a job has the named option, which applies to attempts.
+    #[error("cannot use {0} when running a job: set this in the job's steps")]
+    NotForJob(&'static str),
+    /// A task that runs a job has a kind of its own.
+    #[error("cannot combine a job with a command or another kind")]
+    JobWithKind,
+    /// The payload of a task that runs a job does not consist of parameters.
+    #[error(transparent)]
+    Params(#[from] MalformedParams),
+    /// A task that runs a job has more than [`PARAMS_MAX`] parameters.
+    #[error("too many parameters (maximum {PARAMS_MAX})")]
+    TooManyParams,
+}
+
 /// Validates the options `job`, `workflow`, `all_nodes`, `parallel`, `stop_on_failure`, `jitter`, `stop_grace`, `warn_after`,
 /// `on_failure_kind` and `disconnect_tolerance`. `has_items` is true for a step that runs for each item of a list.
 ///
 /// # Errors
-/// Returns a message that describes the first invalid value or combination.
-pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String> {
+/// Returns the first invalid value or combination.
+pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), InvalidRunOptions> {
     let rules = spec.rules();
     let fan_out = rules.fan_out.unwrap_or_default();
     let is_unique = rules.keys.as_ref().is_some_and(|keys| keys.unique.is_some());
     let out_of_range = |ms: Option<u64>, max| ms.is_some_and(|ms| !(1..=max).contains(&ms));
     let is_tolerant = rules.disconnect_tolerance_ms.is_some();
     let callback = rules.on_failure_kind.as_deref();
-    callback.map_or(Ok(()), crate::operate::check_kind)?;
+    callback.map_or(Ok(()), crate::operate::check_kind).map_err(InvalidRunOptions::CallbackKind)?;
     let problems = [
         (rules.step.is_some(), "step can be set only on tasks created by a run"),
         (rules.repeats.is_some() && rules.job.is_none(), "only a run of a job can repeat another run"),
@@ -61,8 +97,8 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
             "parallel and stop_on_failure require all_nodes, or for_each in a step",
         ),
     ];
-    if let Some((_, message)) = problems.iter().find(|(applies, _)| *applies) {
-        return Err((*message).to_owned());
+    if let Some(&(_, message)) = problems.iter().find(|(applies, _)| *applies) {
+        return Err(InvalidRunOptions::Rule(message));
     }
     let bytes = spec.payload.len();
     if job::is_run(spec) && bytes > PAYLOAD_BYTES_MAX {
@@ -73,9 +109,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
         } else {
             "the command or payload of a task on all nodes"
         };
-        return Err(format!(
-            "{what} must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data on shared storage and pass its path"
-        ));
+        return Err(InvalidRunOptions::PayloadTooLarge { what, bytes });
     }
     match rules.job {
         Some(_) => check_job_call(spec),
@@ -85,7 +119,7 @@ pub fn check_run_options(spec: &TaskSpec, has_items: bool) -> Result<(), String>
 }
 
 /// Rejects the options that apply to attempts, which a workflow does not have.
-fn check_workflow(spec: &TaskSpec) -> Result<(), String> {
+fn check_workflow(spec: &TaskSpec) -> Result<(), InvalidRunOptions> {
     let rules = spec.rules();
     let options = [
         (spec.retries != Retries::default() || !rules.permanent_exit_codes.is_empty(), "retry options"),
@@ -96,16 +130,16 @@ fn check_workflow(spec: &TaskSpec) -> Result<(), String> {
         (rules.keys.as_ref().is_some_and(|keys| keys.rate.is_some()), "rate"),
     ];
     match options.iter().find(|(is_set, _)| *is_set) {
-        Some((_, option)) => Err(format!("cannot use {option} with a workflow: set this in its steps")),
+        Some(&(_, option)) => Err(InvalidRunOptions::NotForWorkflow(option)),
         None => Ok(()),
     }
 }
 
 /// Rejects the options that apply to attempts, which a run does not have.
-fn check_job_call(spec: &TaskSpec) -> Result<(), String> {
+fn check_job_call(spec: &TaskSpec) -> Result<(), InvalidRunOptions> {
     let rules = spec.rules();
     if spec.kind != job::KIND {
-        return Err("cannot combine a job with a command or another kind".to_owned());
+        return Err(InvalidRunOptions::JobWithKind);
     }
     let options = [
         (spec.retries != Retries::default() || !rules.permanent_exit_codes.is_empty(), "retry options"),
@@ -118,11 +152,11 @@ fn check_job_call(spec: &TaskSpec) -> Result<(), String> {
         (rules.keys.is_some(), "rate, fair or unique"),
         (rules.fan_out.is_some(), "all_nodes"),
     ];
-    if let Some((_, option)) = options.iter().find(|(is_set, _)| *is_set) {
-        return Err(format!("cannot use {option} when running a job: set this in the job's steps"));
+    if let Some(&(_, option)) = options.iter().find(|(is_set, _)| *is_set) {
+        return Err(InvalidRunOptions::NotForJob(option));
     }
     match job::params(&spec.payload)?.len() {
-        count if count > PARAMS_MAX => Err(format!("too many parameters (maximum {PARAMS_MAX})")),
+        count if count > PARAMS_MAX => Err(InvalidRunOptions::TooManyParams),
         _ => Ok(()),
     }
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use proto::job::PARAMS_MAX;
-use proto::task::{Condition, ExecPayload, InvalidSpec, TaskSpec, check_keys, check_run_options, secret};
+use proto::task::{
+    Condition, ExecPayload, InvalidKeys, InvalidRunOptions, InvalidSpec, TaskSpec, check_keys,
+    check_run_options, secret,
+};
 
 use crate::options::{COMMAND, KIND, PAYLOAD, params, params_payload};
 use crate::{EXEC, Scope, TaskOption};
@@ -59,8 +62,8 @@ pub enum Invalid {
     #[error("workers do not run commands: a worker task requires a kind other than exec")]
     WorkerCommand,
     /// A rate, fairness key, unique key or debounce delay is invalid.
-    #[error("{0}")]
-    Keys(String),
+    #[error(transparent)]
+    Keys(InvalidKeys),
     /// A task that runs a job has a kind, a payload or a command option. Contains that option as it is written in the input.
     #[error("cannot use `{0}` when running a job: set this in the job's steps")]
     NotForJob(String),
@@ -68,8 +71,8 @@ pub enum Invalid {
     #[error("parameters require a job: specify the job to run")]
     NoJob,
     /// An option for jobs, fan-out or timing is out of range, or conflicts with another option.
-    #[error("{0}")]
-    Run(String),
+    #[error(transparent)]
+    Run(InvalidRunOptions),
     /// The task exceeds a limit of the cluster.
     #[error(transparent)]
     Limit(#[from] InvalidSpec),

@@ -114,7 +114,7 @@ fn spec(args: &RunArgs, repeated: Option<&RunView>) -> Result<TaskSpec, String> 
     spec.name.clone_from(&args.name);
     spec.idempotency_key.clone_from(&args.idempotency_key);
     spec.run_timeout_ms = args.timeout.map(proto::millis);
-    check_run_options(&spec, false)?;
+    check_run_options(&spec, false).map_err(|error| error.to_string())?;
     spec.check().map_err(|error| error.to_string())?;
     Ok(spec)
 }

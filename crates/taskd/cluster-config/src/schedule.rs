@@ -129,7 +129,7 @@ fn check_job(
 
 fn check(spec: &ScheduleSpec) -> Result<(), String> {
     spec.check().map_err(|error: InvalidSchedule| error.to_string())?;
-    check_run_options(&spec.task, false)?;
+    check_run_options(&spec.task, false).map_err(|error| error.to_string())?;
     let (bytes, max) = (spec.task.payload.len(), ScheduleSpec::PAYLOAD_BYTES_MAX);
     if bytes > max {
         return Err(format!(

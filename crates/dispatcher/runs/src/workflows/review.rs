@@ -110,7 +110,7 @@ fn check_names<'a>(
     for (name, role) in
         steps.chain(values).chain(decision.registers.cleanups.iter().map(|it| (&it.name, CLEANUP)))
     {
-        check_name(name)?;
+        check_name(name).map_err(|error| error.to_string())?;
         match roles.get(name.as_str()) {
             Some(known) if *known == role => {}
             Some(known) => return Err(format!("{role} {name} has the name of an earlier {known}")),

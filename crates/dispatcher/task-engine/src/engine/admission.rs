@@ -96,8 +96,8 @@ impl Engine {
         let inline_max =
             if job::is_run(spec) { job::PAYLOAD_BYTES_MAX } else { self.settings.payload_inline_max };
         check_record_size(spec, spec.payload.len().min(inline_max))?;
-        let checked = check_keys(spec.rules()).and_then(|()| check_run_options(spec, false));
-        checked.map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))?;
+        check_keys(spec.rules()).map_err(crate::invalid)?;
+        check_run_options(spec, false).map_err(crate::invalid)?;
         self.check_tolerance(spec)?;
         if spec.rules().job.is_some() { Ok(()) } else { self.check_kind_of(spec) }
     }

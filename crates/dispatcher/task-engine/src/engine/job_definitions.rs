@@ -57,8 +57,9 @@ impl Engine {
     pub fn resolve_job(&self, spec: &TaskSpec) -> Result<Option<(&Job, Params)>, ApiError> {
         let Some(name) = &spec.rules().job else { return Ok(None) };
         let job = self.job(name)?;
-        let params = job::params(&spec.payload).and_then(|given| jobs::params::resolve(job, &given));
-        let params = params.map_err(|message| invalid(format!("job {name}: {message}")))?;
+        let given = job::params(&spec.payload).map_err(|error| invalid(format!("job {name}: {error}")))?;
+        let params =
+            jobs::params::resolve(job, &given).map_err(|error| invalid(format!("job {name}: {error}")))?;
         jobs::check_locks(job, &params, &spec.rules().limits).map_err(invalid)?;
         Ok(Some((job, params)))
     }
