@@ -78,6 +78,11 @@ pub enum Invalid {
     Limit(#[from] InvalidSpec),
 }
 
+/// Reason for rejecting the value of an option. Each option's syntax has its own messages.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidValue(String);
+
 impl Default for Document {
     fn default() -> Self {
         Self::with_values(TaskSpec::new(EXEC, Vec::new()), ExecPayload::default())
@@ -130,8 +135,8 @@ impl Document {
     ///
     /// # Errors
     /// The text is not a value of the option's form.
-    pub fn set(&mut self, option: &TaskOption, key: &str, text: &str) -> Result<(), String> {
-        (option.set)(self, key, text)
+    pub fn set(&mut self, option: &TaskOption, key: &str, text: &str) -> Result<(), InvalidValue> {
+        (option.set)(self, key, text).map_err(InvalidValue)
     }
 
     /// Stores the payload, which need not be text.

@@ -4,12 +4,16 @@
 //! A *join* is a task of kind `noop` that depends on some of them. For example, a task with 500 dependencies gets eight joins.
 //! When a dependency finishes, one short record then changes instead of a long one.
 
+mod error;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
 use proto::worker::JOIN_PREFIX;
+
+pub use self::error::{BuildError, InvalidTask, NotTaskId, TooManyDependencies};
 
 /// Upper bound on the dependencies of one task in a graph. If the task's own record cannot hold all of them, joins are inserted.
 const AFTER_MAX: usize = 10_000;
@@ -46,11 +50,15 @@ impl Source {
         }
     }
 
+    fn locate(self, position: usize, problem: InvalidTask) -> BuildError {
+        BuildError::Task { place: self.place(position), problem }
+    }
+
     /// Adds the dependencies of one task to the `total` of its graph.
     ///
     /// # Errors
     /// The task or the graph has too many dependencies.
-    pub fn count_dependencies(self, total: &mut usize, more: usize) -> Result<(), String> {
+    pub fn count_dependencies(self, total: &mut usize, more: usize) -> Result<(), TooManyDependencies> {
         let total_max = match self {
             Self::File => DEPENDENCIES_MAX,
             // As many as the records of one call can hold.
@@ -58,13 +66,9 @@ impl Source {
         };
         *total += more;
         if more > AFTER_MAX {
-            Err(format!("the task has {more} dependencies; the limit is {AFTER_MAX}"))
+            Err(TooManyDependencies::OfTask { count: more })
         } else if *total > total_max {
-            Err(format!(
-                "the total number of dependencies exceeds the limit of {total_max}: add a task of \
-                 kind noop that depends on a group of tasks, and make the other tasks depend on that \
-                 task instead"
-            ))
+            Err(TooManyDependencies::OfGraph { limit: total_max })
         } else {
             Ok(())
         }
@@ -121,7 +125,7 @@ enum On {
 ///
 /// # Errors
 /// A name is unknown or ambiguous, the graph has a cycle, or it exceeds a limit.
-pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, String> {
+pub fn build(entries: Vec<Entry>, source: Source) -> Result<Vec<Item>, BuildError> {
     let mut nodes = resolve(entries, source)?;
     for index in 0..nodes.len() {
         join(&mut nodes, index);
@@ -175,11 +179,9 @@ pub fn without_joins<T>(
 ///
 /// # Errors
 /// A name is not a task ID.
-pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), String> {
+pub fn add_by_id(spec: &mut TaskSpec, after: Vec<(String, Condition)>) -> Result<(), NotTaskId> {
     for (name, on) in after {
-        let task = name
-            .parse()
-            .map_err(|_| format!("invalid value {name:?} for \"after\": expected a full task ID"))?;
+        let Ok(task) = name.parse() else { return Err(NotTaskId { name }) };
         spec.rules.get_or_insert_default().after.push(Dependency { task, on });
     }
     Ok(())
@@ -205,14 +207,14 @@ fn item(node: Node, ids: &[TaskId]) -> Item {
     Item { position, join, name, submission }
 }
 
-fn resolve(entries: Vec<Entry>, source: Source) -> Result<Vec<Node>, String> {
+fn resolve(entries: Vec<Entry>, source: Source) -> Result<Vec<Node>, BuildError> {
     let mut by_name: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, Entry { position, name, .. }) in entries.iter().enumerate() {
         if let Some(name) = name
             && let Some(other) = by_name.insert(name, index)
         {
-            let (place, other) = (source.place(*position), source.place(entries[other].position));
-            return Err(format!("{place}: \"ref\" {name:?} is already used by {other}"));
+            let other = source.place(entries[other].position);
+            return Err(source.locate(*position, InvalidTask::DuplicateRef { name: name.clone(), other }));
         }
     }
     let mut names = Names {
@@ -223,9 +225,10 @@ fn resolve(entries: Vec<Entry>, source: Source) -> Result<Vec<Node>, String> {
     };
     let (mut resolved, mut dependencies) = (Vec::with_capacity(entries.len()), 0);
     for (index, entry) in entries.iter().enumerate() {
-        let located = |message| format!("{}: {message}", source.place(entry.position));
+        let located = |problem| source.locate(entry.position, problem);
         let after = names.after(entry, index).map_err(located)?;
-        source.count_dependencies(&mut dependencies, after.len()).map_err(located)?;
+        let counted = source.count_dependencies(&mut dependencies, after.len());
+        counted.map_err(InvalidTask::TooManyDependencies).map_err(located)?;
         resolved.push(after);
     }
     let nodes = entries.into_iter().zip(resolved).map(|(Entry { position, name, submission, .. }, after)| {
@@ -248,11 +251,11 @@ struct Names<'a> {
 impl Names<'_> {
     /// Finds the tasks that `entry` depends on. `index` is the entry's own position, because a pattern such as `copy-*` must not
     /// match the entry itself.
-    fn after(&mut self, entry: &Entry, index: usize) -> Result<Vec<(On, Condition)>, String> {
+    fn after(&mut self, entry: &Entry, index: usize) -> Result<Vec<(On, Condition)>, InvalidTask> {
         let (mut after, noun) = (Vec::new(), <&str>::from(self.source));
         let mut earlier = BTreeSet::new();
         for (name, condition) in &entry.after {
-            let twice = || format!("\"after\" lists the same task twice, the second time as {name:?}");
+            let twice = || InvalidTask::RepeatedDependency(name.clone());
             let from = |first: &str| &self.sorted[self.sorted.partition_point(|(other, _)| *other < first)..];
             let (found, except) = match (from(name), name.strip_suffix('*')) {
                 (rest @ [(exact, _), ..], _) if exact == name => (&rest[..1], None),
@@ -261,9 +264,9 @@ impl Names<'_> {
                     (&rest[..rest.partition_point(|(other, _)| other.starts_with(beginning))], Some(index))
                 }
                 (_, None) => {
-                    let id = name.parse().map_err(|_| {
-                        format!("\"after\" {name:?} is neither a \"ref\" in this {noun} nor a full task ID")
-                    })?;
+                    let id = name
+                        .parse()
+                        .map_err(|_| InvalidTask::UnknownDependency { name: name.clone(), noun })?;
                     let here = self.by_id.get(&id).copied();
                     let is_named =
                         here.is_some_and(|other| self.named_by[other].replace(index) == Some(index));
@@ -282,7 +285,7 @@ impl Names<'_> {
                 after.push((On::Here(other), *condition));
             }
             if after.len() == before {
-                return Err(format!("\"after\" {name:?} does not match any \"ref\" in this {noun}"));
+                return Err(InvalidTask::UnmatchedPattern { name: name.clone(), noun });
             }
         }
         after.shrink_to_fit();
@@ -333,7 +336,7 @@ fn mix(state: u128, value: u128) -> u128 {
     (state ^ value).wrapping_mul(JOIN_ID_STEP).rotate_left(64)
 }
 
-fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
+fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, BuildError> {
     let by_id: BTreeMap<TaskId, usize> =
         nodes.iter().enumerate().rev().map(|(index, node)| (node.submission.id, index)).collect();
     let here = |index: usize| -> Vec<usize> {
@@ -383,11 +386,11 @@ fn in_order(nodes: &[Node], source: Source) -> Result<Vec<usize>, String> {
     let shown = positions.iter().take(10);
     let more = if positions.len() > shown.len() { " and more" } else { "" };
     let places = match (positions.as_slice(), source) {
-        ([position], _) => return Err(format!("{}: the task depends on itself", source.place(*position))),
+        ([position], _) => return Err(source.locate(*position, InvalidTask::SelfDependency)),
         (_, Source::File) => format!("lines {}", shown.map(usize::to_string).collect::<Vec<_>>().join(", ")),
         (_, Source::Request) => shown.map(|index| source.place(*index)).collect::<Vec<_>>().join(", "),
     };
-    Err(format!("{places}{more} form a dependency cycle"))
+    Err(BuildError::Cycle(places + more))
 }
 
 #[cfg(test)]

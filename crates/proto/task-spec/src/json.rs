@@ -109,25 +109,28 @@ impl Dialect {
         let form = option.form;
         match (option.shape, json.get().as_bytes().first()) {
             (Shape::Payload, _) => document.set_payload(self.payload(json)?),
-            (Shape::One, _) => document.set(option, "", &self.text(form, json)?)?,
+            (Shape::One, _) => set(document, option, "", &self.text(form, json)?)?,
             (Shape::List | Shape::Arguments | Shape::Dependencies, Some(b'[')) => {
-                for (index, item) in raw::items(json)?.into_iter().enumerate() {
+                for (index, item) in
+                    raw::items(json).map_err(|error| error.to_string())?.into_iter().enumerate()
+                {
                     self.item(document, option, item).inspect_err(|_| *path += &format!("[{index}]"))?;
                 }
             }
             (Shape::Table, Some(b'{')) => {
-                for (key, value) in raw::fields(json)? {
+                for (key, value) in raw::fields(json).map_err(|error| error.to_string())? {
                     if !(self.is_batch() && raw::is_null(value)) {
-                        let set = self.text(form, value).and_then(|text| document.set(option, &key, &text));
-                        set.inspect_err(|_| *path += &format!(".{key}"))?;
+                        let stored =
+                            self.text(form, value).and_then(|text| set(document, option, &key, &text));
+                        stored.inspect_err(|_| *path += &format!(".{key}"))?;
                     }
                 }
             }
             // Preserves the order and any duplicate names.
             (Shape::Dependencies, Some(b'{')) => {
-                for (task, on) in raw::entries(json)? {
+                for (task, on) in raw::entries(json).map_err(|error| error.to_string())? {
                     let on = if raw::is_null(on) { SUCCESS.to_owned() } else { self.text(form, on)? };
-                    document.set(option, &task, &on)?;
+                    set(document, option, &task, &on)?;
                 }
             }
             (Shape::List | Shape::Dependencies, _) if self.is_batch() => self.item(document, option, json)?,
@@ -148,19 +151,19 @@ impl Dialect {
 
     fn item(self, document: &mut Document, option: &TaskOption, json: &RawValue) -> Result<(), String> {
         match option.shape {
-            Shape::Dependencies => document.set(option, &self.text(Form::Text, json)?, SUCCESS),
-            _ => document.set(option, "", &self.text(option.form, json)?),
+            Shape::Dependencies => set(document, option, &self.text(Form::Text, json)?, SUCCESS),
+            _ => set(document, option, "", &self.text(option.form, json)?),
         }
     }
 
     /// Returns a single value as the text that the option's syntax parses.
     pub(crate) fn text(self, form: Form, json: &RawValue) -> Result<String, String> {
-        raw::check_scalar(json)?;
+        raw::check_scalar(json).map_err(|error| error.to_string())?;
         let text = match json.get().as_bytes().first() {
             Some(b'-' | b'0'..=b'9' | b't' | b'f') if form == Form::Parameter => json.get().to_owned(),
             Some(b'[') if form == Form::Parameter => self.list_parameter(json)?,
             Some(b'"') if self.is_batch() || !(form.is_number() || form == Form::Boolean) => {
-                raw::string(json)?
+                raw::string(json).map_err(|error| error.to_string())?
             }
             Some(b'-' | b'0'..=b'9') if self.is_batch() || form.accepts_number() => json.get().to_owned(),
             Some(b't' | b'f') if self.is_batch() || form == Form::Boolean => json.get().to_owned(),
@@ -179,7 +182,7 @@ impl Dialect {
     /// Joins the items of a list parameter with commas.
     fn list_parameter(self, json: &RawValue) -> Result<String, String> {
         let invalid = || format!("invalid list: expected {}", Form::Parameter.expected());
-        let items = raw::items(json)?.into_iter().map(|item| {
+        let items = raw::items(json).map_err(|error| error.to_string())?.into_iter().map(|item| {
             let text = (!item.get().starts_with('[')).then(|| self.text(Form::Parameter, item).ok());
             text.flatten().filter(|text| !text.contains(',')).ok_or_else(invalid)
         });
@@ -193,7 +196,7 @@ impl Dialect {
             (Self::Batch(_), _) => {
                 Ok(raw::string(json).map_or_else(|_| json.get().into(), String::into_bytes))
             }
-            (Self::Http, Some(b'{')) => raw::compact(json),
+            (Self::Http, Some(b'{')) => raw::compact(json).map_err(|error| error.to_string()),
             (Self::Http, Some(b'[')) => {
                 // Checked first, because the parser's error would quote a string of any length.
                 let bytes =
@@ -207,6 +210,11 @@ impl Dialect {
             (Self::Http, _) => self.text(Form::Content, json).map(String::into_bytes),
         }
     }
+}
+
+/// Stores one value, and returns a failure as the message of an [`Error`].
+fn set(document: &mut Document, option: &TaskOption, key: &str, text: &str) -> Result<(), String> {
+    document.set(option, key, text).map_err(|error| error.to_string())
 }
 
 /// The default condition of a dependency.

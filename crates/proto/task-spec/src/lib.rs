@@ -41,12 +41,12 @@ mod schema;
 mod syntax;
 
 pub use declare::{Scope, Shape, TaskOption};
-pub use document::{Document, Invalid};
+pub use document::{Document, Invalid, InvalidValue};
 pub use options::{command, option, options, spec};
 pub use requirements::Requirements;
 #[cfg(any(test, feature = "schema"))]
 pub use schema::schema;
-pub use syntax::{Form, months_warning, parse_duration, parse_size};
+pub use syntax::{Form, InvalidDuration, InvalidSize, months_warning, parse_duration, parse_size};
 
 /// Kind of the tasks that run commands.
 pub const EXEC: &str = "exec";

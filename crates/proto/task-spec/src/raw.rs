@@ -19,6 +19,26 @@ pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 /// The fields of an object in the order of the text, including repeated names.
 pub type Entries<'a> = Vec<(String, &'a RawValue)>;
 
+/// Reason why a slice of a JSON text is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidJson {
+    /// The value is not an object.
+    #[error("expected an object")]
+    NotObject,
+    /// The value is not an array.
+    #[error("expected an array")]
+    NotArray,
+    /// A string, number or boolean is too long.
+    #[error("the value is {bytes} bytes long; the limit is {SCALAR_BYTES_MAX}")]
+    TooLong {
+        /// Length of the value's JSON.
+        bytes: usize,
+    },
+    /// The parser failed, for example at an invalid escape or at the limit on entries. The message omits the position.
+    #[error("{}", message(.0))]
+    Parse(Error),
+}
+
 /// Parses the text of an object.
 ///
 /// # Errors
@@ -33,41 +53,41 @@ pub fn parse(json: &[u8]) -> Result<Entries<'_>, Error> {
 ///
 /// # Errors
 /// The value is not an object, or has too many fields.
-pub fn fields(json: &RawValue) -> Result<Fields<'_>, String> {
+pub fn fields(json: &RawValue) -> Result<Fields<'_>, InvalidJson> {
     entries(json).map(Fields::from_iter)
 }
 
-pub(crate) fn entries(json: &RawValue) -> Result<Entries<'_>, String> {
+pub(crate) fn entries(json: &RawValue) -> Result<Entries<'_>, InvalidJson> {
     if !json.get().starts_with('{') {
-        return Err("expected an object".to_owned());
+        return Err(InvalidJson::NotObject);
     }
-    Deserializer::from_str(json.get()).deserialize_map(Object).map_err(|error| message(&error))
+    Deserializer::from_str(json.get()).deserialize_map(Object).map_err(InvalidJson::Parse)
 }
 
 /// Returns the items of a list.
 ///
 /// # Errors
 /// The value is not a list, or has too many items.
-pub fn items(json: &RawValue) -> Result<Vec<&RawValue>, String> {
+pub fn items(json: &RawValue) -> Result<Vec<&RawValue>, InvalidJson> {
     if !json.get().starts_with('[') {
-        return Err("expected an array".to_owned());
+        return Err(InvalidJson::NotArray);
     }
-    Deserializer::from_str(json.get()).deserialize_seq(List).map_err(|error| message(&error))
+    Deserializer::from_str(json.get()).deserialize_seq(List).map_err(InvalidJson::Parse)
 }
 
 /// Checks the size of a value that is about to be parsed as a string, number or boolean.
 ///
 /// # Errors
 /// The value is too long.
-pub fn check_scalar(json: &RawValue) -> Result<(), String> {
+pub fn check_scalar(json: &RawValue) -> Result<(), InvalidJson> {
     match json.get().len() {
         ..=SCALAR_BYTES_MAX => Ok(()),
-        bytes => Err(format!("the value is {bytes} bytes long; the limit is {SCALAR_BYTES_MAX}")),
+        bytes => Err(InvalidJson::TooLong { bytes }),
     }
 }
 
-pub(crate) fn string(json: &RawValue) -> Result<String, String> {
-    serde_json::from_str(json.get()).map_err(|error| message(&error))
+pub(crate) fn string(json: &RawValue) -> Result<String, InvalidJson> {
+    serde_json::from_str(json.get()).map_err(InvalidJson::Parse)
 }
 
 pub(crate) fn is_null(json: &RawValue) -> bool {
@@ -86,8 +106,7 @@ pub fn message(error: &Error) -> String {
 ///
 /// # Errors
 /// A string has an escape that is not a character.
-pub fn compact(json: &RawValue) -> Result<Vec<u8>, String> {
-    let invalid = |error: Error| message(&error);
+pub fn compact(json: &RawValue) -> Result<Vec<u8>, InvalidJson> {
     let (mut rest, mut out) = (json.get().as_bytes(), Vec::new());
     while let [first, tail @ ..] = rest {
         if *first != b'"' {
@@ -105,8 +124,8 @@ pub fn compact(json: &RawValue) -> Result<Vec<u8>, String> {
         let string;
         (string, rest) = rest.split_at(rest.len().min(end + 1));
         if escaped {
-            let text: String = serde_json::from_slice(string).map_err(invalid)?;
-            serde_json::to_writer(&mut out, &text).map_err(invalid)?;
+            let text: String = serde_json::from_slice(string).map_err(InvalidJson::Parse)?;
+            serde_json::to_writer(&mut out, &text).map_err(InvalidJson::Parse)?;
         } else {
             out.extend_from_slice(string);
         }

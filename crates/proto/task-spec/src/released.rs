@@ -127,9 +127,8 @@ fn limits<T: DeserializeOwned + Default>(
     let Some(json) = fields.get(field).filter(|json| !raw::is_null(json)) else { return Ok(T::default()) };
     let invalid = |message| Error::in_value(field, message);
     let mut numbers = BTreeMap::new();
-    for (name, json) in
-        raw::fields(json).map_err(invalid)?.into_iter().filter(|(_, json)| !raw::is_null(json))
-    {
+    let limits = raw::fields(json).map_err(|error| invalid(error.to_string()))?;
+    for (name, json) in limits.into_iter().filter(|(_, json)| !raw::is_null(json)) {
         let number = dialect.text(Form::Text, json).and_then(|value| {
             let number = json::whole(&value).and_then(|number| u64::try_from(number).ok());
             let percent = || value.trim().strip_suffix('%')?.parse().ok();

@@ -107,7 +107,7 @@ pub(crate) const JOB_NAME: Syntax<JobName> = Syntax {
 
 pub(crate) const DURATION: Syntax<Duration> = Syntax {
     form: Form::Duration,
-    parse: |_, text| parse_duration(text),
+    parse: |_, text| parse_duration(text).map_err(|error| error.to_string()),
     print: |duration| humantime::format_duration(*duration).to_string(),
 };
 
@@ -119,7 +119,7 @@ pub(crate) const TIME: Syntax<SystemTime> = Syntax {
 
 pub(crate) const SIZE: Syntax<u64> = Syntax {
     form: Form::Size,
-    parse: |_, text| parse_size(text),
+    parse: |_, text| parse_size(text).map_err(|error| error.to_string()),
     print: |&bytes| {
         let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
         let unit = units.into_iter().find(|(_, shift)| bytes > 0 && bytes.trailing_zeros() >= *shift);
@@ -208,26 +208,48 @@ fn parse_rate(text: &str) -> Result<Rate, String> {
     })
 }
 
+/// Reason why [`parse_size`] rejects a text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidSize {
+    /// The text is not a size.
+    #[error(transparent)]
+    Malformed(#[from] text::InvalidSize),
+    /// The text denotes zero bytes.
+    #[error("invalid size {0:?}: must be greater than 0")]
+    Zero(String),
+}
+
 /// Parses a size above zero.
 ///
 /// # Errors
 /// The text is not such a size.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    match text::parse_bytes(text).map_err(|error| error.to_string())? {
-        0 => Err(format!("invalid size {text:?}: must be greater than 0")),
+pub fn parse_size(text: &str) -> Result<u64, InvalidSize> {
+    match text::parse_bytes(text)? {
+        0 => Err(InvalidSize::Zero(text.to_owned())),
         bytes => Ok(bytes),
     }
+}
+
+/// Reason why [`parse_duration`] rejects a text.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum InvalidDuration {
+    /// The text is only a number.
+    #[error("missing unit in duration {0}: add one, such as {0}s")]
+    NoUnit(String),
+    /// The text has another syntax error, or the duration is too long.
+    #[error("{0}: use a duration such as 90s, 5m or 2h")]
+    Malformed(humantime::DurationError),
 }
 
 /// Parses a duration with units, such as `1m 30s`.
 ///
 /// # Errors
 /// The text is not a duration.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
     let text = text.trim();
     text::parse_duration(text).map_err(|error| match text.parse::<f64>() {
-        Ok(_) => format!("missing unit in duration {text}: add one, such as {text}s"),
-        Err(_) => format!("{error}: use a duration such as 90s, 5m or 2h"),
+        Ok(_) => InvalidDuration::NoUnit(text.to_owned()),
+        Err(_) => InvalidDuration::Malformed(error),
     })
 }
 
@@ -249,8 +271,13 @@ mod tests {
     #[test]
     fn durations_have_units() {
         assert_eq!(parse_duration(" 1m 30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_duration("30").unwrap_err(), "missing unit in duration 30: add one, such as 30s");
-        assert!(parse_duration("90S").unwrap_err().ends_with("use a duration such as 90s, 5m or 2h"));
+        assert_eq!(
+            parse_duration("30").unwrap_err().to_string(),
+            "missing unit in duration 30: add one, such as 30s"
+        );
+        assert!(
+            parse_duration("90S").unwrap_err().to_string().ends_with("use a duration such as 90s, 5m or 2h")
+        );
         assert!(months_warning("10M").unwrap().contains("\"10m\" for minutes"));
         assert_eq!(["10m", "1month", "2h"].map(months_warning), [None, None, None]);
     }

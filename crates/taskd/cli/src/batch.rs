@@ -117,7 +117,8 @@ async fn compare(client: &Client, items: &[Item], answers: &[Submitted]) -> Opti
 
 /// Reads a batch file, and returns its tasks in an order in which they can be submitted.
 pub(super) fn parse(from: impl Read + 'static) -> Result<Vec<Item>, String> {
-    let items = lines::parse(from).and_then(|entries| graph::build(entries, Source::File));
+    let items = lines::parse(from)
+        .and_then(|entries| graph::build(entries, Source::File).map_err(|error| error.to_string()));
     items.map_err(|message| text::excerpt(&message, ERROR_BYTES_MAX))
 }
 

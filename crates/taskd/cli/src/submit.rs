@@ -250,8 +250,12 @@ pub(super) fn work<const SCHEDULE: bool>(
             document.give(option, &flag(option)).map_err(explain)?;
         }
         match value {
-            Value::Text(key, text) if option.name == "cwd" => document.set(option, key, &directory(text)?)?,
-            Value::Text(key, text) if option.shape != Shape::Payload => document.set(option, key, text)?,
+            Value::Text(key, text) if option.name == "cwd" => {
+                document.set(option, key, &directory(text)?).map_err(|error| error.to_string())?
+            }
+            Value::Text(key, text) if option.shape != Shape::Payload => {
+                document.set(option, key, text).map_err(|error| error.to_string())?
+            }
             _ => files.push((option, value)),
         }
     }
@@ -261,7 +265,9 @@ pub(super) fn work<const SCHEDULE: bool>(
     for (option, value) in files {
         match value {
             Value::Text(_, given) => document.set_payload(payload(given)?),
-            Value::File(path) => document.set(option, "", &content(&flag(option), path)?)?,
+            Value::File(path) => {
+                document.set(option, "", &content(&flag(option), path)?).map_err(|error| error.to_string())?
+            }
         }
     }
     let after = document.take_after();

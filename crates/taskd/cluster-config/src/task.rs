@@ -124,7 +124,7 @@ fn read<'a>(
         let Some(text) = text(option, &field, problems) else { continue };
         match document.set(option, key, &text) {
             Ok(()) => values.push((key, text)),
-            Err(error) => field.refuse(problems, error),
+            Err(error) => field.refuse(problems, error.to_string()),
         }
     }
     values

@@ -12,7 +12,7 @@ use super::super::output;
 
 /// Parses a duration. Warns about `10M`, which means ten months and is mostly a mistake for minutes.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let duration = task_spec::parse_duration(text)?;
+    let duration = task_spec::parse_duration(text).map_err(|error| error.to_string())?;
     if let Some(warning) = task_spec::months_warning(text) {
         output::say(&format!("taskd: {warning}"));
     }

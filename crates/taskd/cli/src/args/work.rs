@@ -128,7 +128,7 @@ fn parse(option: &TaskOption, argument: &str) -> Result<Value, String> {
         // Prints the warning about months.
         duration(text)?;
     }
-    Document::default().set(option, &key, text)?;
+    Document::default().set(option, &key, text).map_err(|error| error.to_string())?;
     Ok(Value::Text(key, text.to_owned()))
 }
 

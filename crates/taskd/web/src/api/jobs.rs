@@ -230,8 +230,9 @@ async fn signal(
     let Path((id, name)) = path
         .map_err(|_| Problem::invalid("the URL path is not valid UTF-8: percent-encode the name as UTF-8"))?;
     let signal = body.json(move |json| {
-        let mut fields = raw::fields(json).map_err(Problem::invalid)?;
-        let value = fields.remove("value").map(raw::compact).transpose().map_err(Problem::invalid)?;
+        let invalid = |error: raw::InvalidJson| Problem::invalid(error.to_string());
+        let mut fields = raw::fields(json).map_err(invalid)?;
+        let value = fields.remove("value").map(raw::compact).transpose().map_err(invalid)?;
         let value =
             value.map_or_else(|| "null".to_owned(), |json| String::from_utf8_lossy(&json).into_owned());
         let NewSignal { reject, .. } = read_fields(fields)?;

@@ -56,7 +56,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
             "unexpected field {other:?} next to \"tasks\": set it in each task instead"
         )));
     }
-    let list = raw::items(list).map_err(|error| Problem::invalid(error).within("tasks"))?;
+    let list = raw::items(list).map_err(|error| invalid(error).within("tasks"))?;
     if list.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
             "the request contains {} tasks, but the limit is {BATCH_TASKS_MAX}: split it into several \
@@ -75,7 +75,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
         };
         let mut entry = Entry { position, ..entry(json, None, key).map_err(located)? };
         let counted = Source::Request.count_dependencies(&mut dependencies, entry.after.len());
-        counted.map_err(|error| located(Problem::invalid(error)))?;
+        counted.map_err(|error| located(invalid(error)))?;
         bytes += entry.submission.spec.payload.len();
         if let Err(error) = check(&entry.submission.spec, json) {
             // The name remains valid. The leader rejects the dependents, because it does not know this task.
@@ -90,7 +90,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
              into several requests"
         )));
     }
-    let mut items = graph::build(entries, Source::Request).map_err(Problem::invalid)?;
+    let mut items = graph::build(entries, Source::Request).map_err(invalid)?;
     items.retain(|item| !rejected.contains_key(&item.position));
     if items.len() > BATCH_TASKS_MAX {
         return Err(Problem::invalid(format!(
@@ -105,7 +105,7 @@ pub(crate) fn tasks(json: &RawValue, key: Option<String>) -> Answer<Tasks> {
 /// Reads one task. Its ID and its idempotency key may be in the JSON, or come from the request's path and headers.
 pub(crate) fn task(json: &RawValue, id: Option<TaskId>, key: Option<String>) -> Answer<Checked> {
     let Entry { after, mut submission, .. } = entry(json, id, |_| key)?;
-    graph::add_by_id(&mut submission.spec, after).map_err(Problem::invalid)?;
+    graph::add_by_id(&mut submission.spec, after).map_err(invalid)?;
     Ok(check(&submission.spec, json).map(|()| submission))
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn schedule(json: &RawValue) -> Answer<ScheduleSpec> {
     let task = outer.get_mut("task").map(|task| {
         let (mut document, _) = document(fields(std::mem::replace(task, literal(r#"{"kind":""}"#)))?)?;
         let (after, mut spec) = (document.take_after(), document.into_spec());
-        graph::add_by_id(&mut spec, after).map(|()| spec).map_err(Problem::invalid)
+        graph::add_by_id(&mut spec, after).map(|()| spec).map_err(invalid)
     });
     let task = task.transpose().map_err(|problem| problem.within("task"))?;
     let schedule: ScheduleSpec = read_fields(outer)?;
@@ -209,7 +209,7 @@ fn stored_document(stored: &Fields<'_>) -> Answer<Document> {
 }
 
 fn fields(json: &RawValue) -> Answer<Fields<'_>> {
-    raw::fields(json).map_err(Problem::invalid)
+    raw::fields(json).map_err(invalid)
 }
 
 fn invalid(error: impl ToString) -> Problem {
