@@ -38,6 +38,7 @@ pub use check::{Problem, add_implied_dependencies, check, fourth_level_key, warn
 pub use placeholder::{Placeholder, Source, is_param_name, is_step_name};
 pub use run::tasks::CLEANUP_PRIORITY;
 pub use run::{
-    Counts, Input, Mode, Outcome, Results, Run, StepId, outline, result_by_node, with_skipped_nodes,
+    Counts, DiscardedResult, Input, InputError, Mode, Outcome, Results, Run, StepError, StepId, outline,
+    result_by_node, with_skipped_nodes,
 };
-pub use selectors::{check_locks, run_locks};
+pub use selectors::{LockConflict, check_locks, run_locks};

@@ -13,14 +13,48 @@ const COMPILED_BYTES_MAX: usize = 128 * 1024;
 /// The maximum length of a name or a list of choices in a message, in bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 
+/// The reason why the parameters of a run are rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ResolveError {
+    /// The job has no parameter with a given name. Contains a message with the name and a suggestion.
+    #[error("{0}")]
+    Unknown(String),
+    /// These parameters have neither a value nor a default.
+    #[error("{}", describe_missing(.0))]
+    Missing(Vec<String>),
+    /// A value does not fit the definition of its parameter.
+    #[error("invalid value for parameter {name}: {reason}")]
+    Invalid {
+        /// The name of the parameter.
+        name: String,
+        /// The requirement that the value does not meet.
+        reason: String,
+    },
+    /// The values together exceed [`PAYLOAD_BYTES_MAX`].
+    #[error(
+        "the parameters of a run must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data \
+         on shared storage and pass its path"
+    )]
+    TooLarge {
+        /// The size of the values.
+        bytes: usize,
+    },
+    /// The values yield an invalid label, lock or limit. Contains the message.
+    #[error("{0}")]
+    Selector(String),
+}
+
 /// Validates the values given for a run, and returns the normalized values of all parameters, including defaults.
 ///
 /// # Errors
 /// A name is unknown, a required value is missing, a value is invalid, or the values are too large. The message does not quote
 /// values, which may be confidential.
-pub fn resolve(job: &Job, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
+pub fn resolve(
+    job: &Job,
+    given: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, ResolveError> {
     if let Some(name) = given.keys().find(|name| job.params.iter().all(|param| param.name != **name)) {
-        return Err(unknown(job, name));
+        return Err(ResolveError::Unknown(unknown(job, name)));
     }
     check_size(given.values().map(String::len).sum())?;
     let (mut values, mut missing) = (BTreeMap::new(), Vec::new());
@@ -30,15 +64,14 @@ pub fn resolve(job: &Job, given: &BTreeMap<String, String>) -> Result<BTreeMap<S
             continue;
         };
         let value = normalize(param, text)
-            .map_err(|reason| format!("invalid value for parameter {}: {reason}", param.name))?;
+            .map_err(|reason| ResolveError::Invalid { name: param.name.clone(), reason })?;
         values.insert(param.name.clone(), value);
     }
     if !missing.is_empty() {
-        let plural = if missing.len() == 1 { "" } else { "s" };
-        return Err(format!("missing required parameter{plural} {}", text::and(&missing)));
+        return Err(ResolveError::Missing(missing));
     }
     check_size(serde_json::to_vec(&values).map_or(usize::MAX, |json| json.len()))?;
-    crate::selectors::check_values(job, &values)?;
+    crate::selectors::check_values(job, &values).map_err(ResolveError::Selector)?;
     Ok(values)
 }
 
@@ -61,6 +94,11 @@ pub(crate) fn unknown(job: &Job, name: &str) -> String {
         None => format!("expected one of {}", names().collect::<Vec<_>>().join(", ")),
     };
     format!("unknown parameter {:?}: {hint}", text::excerpt(name, SHOWN_BYTES_MAX))
+}
+
+fn describe_missing(names: &[String]) -> String {
+    let plural = if names.len() == 1 { "" } else { "s" };
+    format!("missing required parameter{plural} {}", text::and(names))
 }
 
 /// Validates one value and returns its canonical form.
@@ -132,12 +170,9 @@ pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
     list.into_iter().flat_map(|text| text.split(',')).map(str::trim)
 }
 
-fn check_size(bytes: usize) -> Result<(), String> {
+fn check_size(bytes: usize) -> Result<(), ResolveError> {
     if bytes > PAYLOAD_BYTES_MAX {
-        return Err(format!(
-            "the parameters of a run must not exceed {PAYLOAD_BYTES_MAX} bytes (got {bytes}): put the data \
-             on shared storage and pass its path"
-        ));
+        return Err(ResolveError::TooLarge { bytes });
     }
     Ok(())
 }
@@ -197,9 +232,17 @@ mod tests {
         let job = Job { params, ..Job::default() };
         let run = |name: &str, value: &str| resolve(&job, &[(name.to_owned(), value.to_owned())].into());
         assert_eq!(json!(run("volume", "v1").unwrap()), json!({ "mode": "fast", "volume": "v1" }));
-        assert_eq!(run("mode", "slow").unwrap_err(), "missing required parameter volume");
-        assert_eq!(run("volme", "v1").unwrap_err(), "unknown parameter \"volme\": did you mean volume?");
+        assert_eq!(run("mode", "slow").unwrap_err().to_string(), "missing required parameter volume");
+        assert_eq!(
+            run("volme", "v1").unwrap_err().to_string(),
+            "unknown parameter \"volme\": did you mean volume?"
+        );
         // The limit applies to the encoded values.
-        assert!(run("volume", &"\"".repeat(PAYLOAD_BYTES_MAX / 2)).unwrap_err().contains("must not exceed"));
+        assert!(
+            run("volume", &"\"".repeat(PAYLOAD_BYTES_MAX / 2))
+                .unwrap_err()
+                .to_string()
+                .contains("must not exceed")
+        );
     }
 }

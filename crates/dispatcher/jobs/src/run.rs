@@ -2,6 +2,7 @@
 
 mod branches;
 mod cleanups;
+mod error;
 mod nodes;
 mod resume;
 pub(crate) mod tasks;
@@ -15,6 +16,7 @@ use proto::job::{Job, JobStep, StepOutline, StepState};
 use proto::task::{Condition, TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
 
+pub use self::error::{DiscardedResult, InputError, StepError};
 pub(crate) use self::nodes::is_bound;
 pub use self::nodes::{result_by_node, with_skipped_nodes};
 pub use self::values::{Input, Results};

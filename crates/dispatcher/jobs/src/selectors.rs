@@ -121,11 +121,24 @@ pub(crate) fn check_values(job: &Job, params: &Params) -> Result<(), String> {
     Ok(())
 }
 
+/// The error for a step that needs a lock or limit that its own run holds.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "step {step} would wait forever for the lock or limit {key:?}, which its run holds: remove it \
+     from the run or from the step"
+)]
+pub struct LockConflict {
+    /// The name of the step.
+    pub step: String,
+    /// The key of the lock or limit, with its placeholders replaced.
+    pub key: String,
+}
+
 /// Checks the locks and limits of a run, including those of its job, against those of the job's steps.
 ///
 /// # Errors
 /// The run and a step have the same key. The step could wait forever for the run that waits for it.
-pub fn check_locks(job: &Job, params: &Params, of_run: &[Limit]) -> Result<(), String> {
+pub fn check_locks(job: &Job, params: &Params, of_run: &[Limit]) -> Result<(), LockConflict> {
     check_locks_on(job, params, of_run, None)
 }
 
@@ -134,17 +147,13 @@ pub(crate) fn check_locks_on(
     params: &Params,
     of_run: &[Limit],
     node: Option<&NodeId>,
-) -> Result<(), String> {
+) -> Result<(), LockConflict> {
     let mut held = run_locks(job, params);
     held.extend(of_run.iter().map(|limit| limit.key.clone()));
     for step in job.steps.iter().filter(|_| !held.is_empty()) {
         let mut keys = step.task.rules().limits.iter().map(|limit| fill_key(&limit.key, params, node));
         if let Some(key) = keys.find(|key| held.contains(key)) {
-            return Err(format!(
-                "step {} would wait forever for the lock or limit {key:?}, which its run holds: remove it \
-                 from the run or from the step",
-                step.name
-            ));
+            return Err(LockConflict { step: step.name.clone(), key });
         }
     }
     Ok(())

@@ -141,7 +141,7 @@ impl Runs {
         if active.visits.nodes().is_empty() {
             selected = self.matching_nodes(engine, now, &active.run, &steps)?;
             let limits = engine.db().get(id).map_or(&[][..], |task| &task.spec.rules().limits[..]);
-            active.run.check_locks_on(&selected, limits).map_err(Hold::Reject)?;
+            active.run.check_locks_on(&selected, limits).map_err(|error| Hold::Reject(error.to_string()))?;
         }
         if !record.is_placed && !skips {
             let mut unavailable = Vec::new();

@@ -186,7 +186,7 @@ impl Runs {
                     return Err(Obstacle::OpenAttempt);
                 }
                 match is_first.then(|| run.inputs(step, index, &|id| engine.step_result(id))) {
-                    Some(Err(problem)) => (step, None, Some(problem)),
+                    Some(Err(error)) => (step, None, Some(error.to_string())),
                     _ => (step, index, None),
                 }
             } else if let Some(step) = run.next_ready(from) {
@@ -203,7 +203,7 @@ impl Runs {
                 let nodes = (selected == Ok(true) && is_on_all_nodes(run, step))
                     .then(|| self.step_nodes(engine, now, run, step, visits));
                 let prepared = match nodes.transpose() {
-                    _ if selected != Ok(true) => selected.map(drop),
+                    _ if selected != Ok(true) => selected.map(drop).map_err(|error| error.to_string()),
                     Err(Hold::Wait(reason)) => {
                         (from, awaited) = (step + 1, Some(reason));
                         continue;
@@ -218,6 +218,7 @@ impl Runs {
                             );
                         }
                         run.prepare(step, nodes, &|id| engine.step_result(id))
+                            .map_err(|error| error.to_string())
                     }
                 };
                 from = 0;

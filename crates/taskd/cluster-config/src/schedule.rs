@@ -119,11 +119,11 @@ fn check_job(
     // A payload that is not a set of parameters has been reported already.
     let params = job::params(&task.payload).ok().map(|given| jobs::params::resolve(job, &given));
     let params = params.transpose().unwrap_or_else(|error| {
-        field("param").unwrap_or(named).refuse(problems, error);
+        field("param").unwrap_or(named).refuse(problems, error.to_string());
         None
     });
     if let Err(error) = jobs::check_locks(job, &params.unwrap_or_default(), &task.rules().limits) {
-        field("lock").or(field("limit")).unwrap_or(named).refuse(problems, error);
+        field("lock").or(field("limit")).unwrap_or(named).refuse(problems, error.to_string());
     }
 }
 

@@ -72,7 +72,7 @@ pub(super) fn check(job: &Job, report: &mut Report) {
     let locks = job.locks.iter().map(|key| Limit { key: key.clone(), max: 1 });
     let checked = selectors::check_limits(locks)
         .and_then(|()| job.locks.iter().try_for_each(|key| placeholders::check_run_lock(job, key)))
-        .and_then(|()| selectors::check_locks(job, &BTreeMap::new(), &[]));
+        .and_then(|()| selectors::check_locks(job, &BTreeMap::new(), &[]).map_err(|error| error.to_string()));
     if let Err(error) = checked {
         report.add("lock", error);
     }

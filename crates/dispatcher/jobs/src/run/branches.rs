@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use proto::job::{Comparison, Operand, Test};
 use serde_json::Number;
 
-use super::{Outcome, Phase, Results, Run, StepId};
+use super::{Outcome, Phase, Results, Run, StepError, StepId};
 use crate::{Placeholder, json};
 
 /// Maximum length of a value in an error message, in bytes.
@@ -33,7 +33,7 @@ impl Run {
     ///
     /// # Errors
     /// A value is missing or has the wrong type. The step cannot start.
-    pub fn select(&mut self, id: StepId, results: Results<'_>) -> Result<bool, String> {
+    pub fn select(&mut self, id: StepId, results: Results<'_>) -> Result<bool, StepError> {
         // The tasks of a restored step show that it was selected.
         let count = if self.steps[id].tasks.is_empty() { self.job.steps[id].when.len() } else { 0 };
         for index in 0..count {
@@ -49,7 +49,7 @@ impl Run {
         &self,
         Comparison { operand, test }: &Comparison,
         results: Results<'_>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, StepError> {
         let (name, value) = match operand {
             Operand::ExitCode(step) => match self.step_id(step).and_then(|id| self.steps[id].exit_code) {
                 Some(code) => (step, code.to_string()),
@@ -57,7 +57,7 @@ impl Run {
                 None => return Ok(matches!(test, Test::NotEquals(_))),
             },
             Operand::Value(text) => {
-                let missing = || format!("cannot evaluate when: {text} has no value");
+                let missing = || StepError::NoOperand(text.clone());
                 let placeholder = Placeholder::parse(text).ok_or_else(missing)?;
                 let value = self.resolve(text, placeholder, results, &mut Default::default())?;
                 (text, Some(value).filter(|it| it != "null").map(|it| json::text(&it)).ok_or_else(missing)?)
@@ -66,7 +66,7 @@ impl Run {
         let order = |bound| {
             compare(&value, bound).ok_or_else(|| {
                 let value = text::excerpt(&value, SHOWN_BYTES_MAX);
-                format!("cannot evaluate when: {name} is {value:?}, which is not a number")
+                StepError::NotNumber { operand: name.clone(), value }
             })
         };
         Ok(match test {

@@ -11,7 +11,7 @@ use proto::placing::NODE_LABEL;
 use proto::task::{Limit, TaskSpec};
 
 use super::{Run, StepId};
-use crate::{json, selectors};
+use crate::{LockConflict, json, selectors};
 
 /// The key of the skipped nodes in a run's result. Neither a step nor a node can have this name.
 const SKIPPED_KEY: &str = "$skipped";
@@ -72,7 +72,7 @@ impl Run {
     ///
     /// # Errors
     /// On one of the nodes, a step would wait for a lock of its own run.
-    pub fn check_locks_on(&self, nodes: &[NodeId], of_run: &[Limit]) -> Result<(), String> {
+    pub fn check_locks_on(&self, nodes: &[NodeId], of_run: &[Limit]) -> Result<(), LockConflict> {
         nodes
             .iter()
             .try_for_each(|node| selectors::check_locks_on(&self.job, &self.params, of_run, Some(node)))

@@ -194,7 +194,7 @@ impl Run {
         placeholder: Placeholder<'_>,
     ) -> Result<String, String> {
         let value = match placeholder.source {
-            Source::Param(_) => return self.param(text, placeholder),
+            Source::Param(_) => self.param(placeholder),
             Source::Item => index.and_then(|index| self.item_json(step, index)).and_then(|item| {
                 // An item that is a line of text can contain JSON.
                 let in_line = || json::select(&json::text(item), placeholder.path).map(str::to_owned);

@@ -87,7 +87,7 @@ fn filled(task: TaskSpec, result: &str) -> Result<Value, String> {
     let job = Job { steps, params: vec![param], ..Job::default() };
     let mut run = Run::new(job, [("level".to_owned(), "7".to_owned())].into());
     run.restore(Mode::Normal, [(0, None, TaskId::from_u128(1), TaskState::Succeeded.into())]);
-    run.prepare(1, None, &|_| Ok(Some(result.to_owned())))?;
+    run.prepare(1, None, &|_| Ok(Some(result.to_owned()))).map_err(|error| error.to_string())?;
     let (task, problem) = run.task(1, None, (TaskId::from_u128(0), &TaskSpec::new("job", Vec::new())), 0);
     problem.map_or_else(|| Ok(serde_json::from_slice(&task.payload).unwrap()), Err)
 }
@@ -218,9 +218,9 @@ fn parameters_select_nodes_and_locks_and_are_not_expanded_again() {
     };
     for (zones, db, error) in [("", "x", "empty"), ("a|b", "x", "\"|\""), ("a", "\u{1}job j", "invalid lock")]
     {
-        assert!(resolve(zones, db).unwrap_err().contains(error), "{zones:?} {db:?}");
+        assert!(resolve(zones, db).unwrap_err().to_string().contains(error), "{zones:?} {db:?}");
     }
-    assert!(resolve(&"a".repeat(257), "x").unwrap_err().contains("256 bytes"));
+    assert!(resolve(&"a".repeat(257), "x").unwrap_err().to_string().contains("256 bytes"));
     let params = resolve("a,b", "{node}").unwrap();
     assert_eq!(crate::run_locks(&job, &params), ["all-{node}"]);
     let run = Run::new(job.clone(), params).on_node("n1".parse().ok());

@@ -10,12 +10,12 @@ use proto::{NodeId, TaskId};
 use serde_json::Number;
 use serde_json::value::RawValue;
 
-use super::{Items, Phase, Run, Step, StepId};
+use super::{DiscardedResult, InputError, Items, Phase, Run, Step, StepError, StepId};
 use crate::json::{self, object};
 use crate::{Placeholder, Source, params, selectors};
 
 /// Returns the result of a successful task, or the reason why it is not available.
-pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, String>;
+pub type Results<'a> = &'a dyn Fn(TaskId) -> Result<Option<String>, DiscardedResult>;
 
 /// The outcome of a step, as a dependent step receives it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Run {
         id: StepId,
         nodes: Option<Vec<NodeId>>,
         results: Results<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StepError> {
         let mut known = BTreeMap::new();
         let mut resolve =
             |text: &str, placeholder: Placeholder<'_>| self.resolve(text, placeholder, results, &mut known);
@@ -63,9 +63,7 @@ impl Run {
             let value = resolve(&text, placeholder)?;
             bytes += value.len();
             if bytes > PAYLOAD_BYTES_MAX {
-                return Err(format!(
-                    "the value of {text} makes the step larger than {PAYLOAD_BYTES_MAX} bytes: read it from the step's inputs instead"
-                ));
+                return Err(StepError::TooLarge(text));
             }
             values.insert(text, value);
         }
@@ -88,24 +86,25 @@ impl Run {
         placeholder: Placeholder<'_>,
         results: Results<'_>,
         known: &mut BTreeMap<StepId, String>,
-    ) -> Result<String, String> {
-        let Source::Step(name) = placeholder.source else { return self.param(text, placeholder) };
-        let step = self.step_id(name).ok_or_else(|| format!("{text} names an unknown step"))?;
+    ) -> Result<String, StepError> {
+        let Source::Step(name) = placeholder.source else {
+            return self.param(placeholder).ok_or_else(|| StepError::NoValue(text.to_owned()));
+        };
+        let step = self.step_id(name).ok_or_else(|| StepError::UnknownStep(text.to_owned()))?;
         let result = match known.entry(step) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(quote_odd_number(self.result(step, results)?)),
         };
         let value = json::select(result, placeholder.path).map(str::to_owned);
-        value.ok_or_else(|| format!("{text} does not exist in the result of step {name}"))
+        value.ok_or_else(|| StepError::NotInResult { placeholder: text.to_owned(), step: name.to_owned() })
     }
 
     /// Returns the typed value of a parameter as JSON.
-    pub(super) fn param(&self, text: &str, placeholder: Placeholder<'_>) -> Result<String, String> {
-        let missing = || format!("{text} has no value");
-        let Source::Param(name) = placeholder.source else { return Err(missing()) };
-        let value = self.param_text(name).ok_or_else(missing)?;
+    pub(super) fn param(&self, placeholder: Placeholder<'_>) -> Option<String> {
+        let Source::Param(name) = placeholder.source else { return None };
+        let value = self.param_text(name)?;
         let param = self.job.params.iter().find(|param| param.name == name);
-        Ok(param.map_or_else(|| json::string(value), |param| params::typed(param, value).to_string()))
+        Some(param.map_or_else(|| json::string(value), |param| params::typed(param, value).to_string()))
     }
 
     /// Returns the value of a parameter, or the current node for `{node}`.
@@ -128,17 +127,16 @@ impl Run {
     }
 
     /// Returns the result of a step as JSON: that of its task, an array by item, or an object by node.
-    fn result(&self, id: StepId, results: Results<'_>) -> Result<String, String> {
+    fn result(&self, id: StepId, results: Results<'_>) -> Result<String, InputError> {
         let (step, name) = (&self.steps[id], &self.job.steps[id].name);
         let mut bytes = 0;
         let mut of = |index: u32| {
             let task = step.tasks.get(&index).filter(|(_, end)| *end == Some(TaskState::Succeeded));
             let result = task.map(|(task, _)| results(*task)).transpose();
-            let result =
-                result.map_err(|why| format!("the result of step {name} is not available: {why}"))?;
+            let result = result.map_err(|reason| InputError::Unavailable { step: name.clone(), reason })?;
             let json = result.flatten().map_or_else(|| "null".to_owned(), as_json);
             bytes += json.len();
-            if bytes > INPUTS_BYTES_MAX { Err(too_large()) } else { Ok(json) }
+            if bytes > INPUTS_BYTES_MAX { Err(InputError::TooLarge) } else { Ok(json) }
         };
         match &step.items {
             None => Ok("null".to_owned()),
@@ -149,7 +147,7 @@ impl Run {
             }
             Some(Items::Nodes(nodes)) => {
                 let all = (0..).zip(nodes).map(|(index, node)| Ok((node.as_str(), of(index)?)));
-                Ok(object(all.collect::<Result<Vec<_>, String>>()?))
+                Ok(object(all.collect::<Result<Vec<_>, InputError>>()?))
             }
         }
     }
@@ -162,7 +160,12 @@ impl Run {
     ///
     /// # Errors
     /// A result is not available, or the results are too large.
-    pub fn inputs(&self, id: StepId, index: Option<u32>, results: Results<'_>) -> Result<Vec<Input>, String> {
+    pub fn inputs(
+        &self,
+        id: StepId,
+        index: Option<u32>,
+        results: Results<'_>,
+    ) -> Result<Vec<Input>, InputError> {
         if let Some(setup) = self.steps[id].setup {
             return Ok(vec![self.setup_input(setup, index.unwrap_or(0), results)]);
         }
@@ -182,7 +185,7 @@ impl Run {
             let result = self.result(*other, results)?;
             bytes += result.len();
             if bytes > INPUTS_BYTES_MAX {
-                return Err(too_large());
+                return Err(InputError::TooLarge);
             }
             let state = match step.phase {
                 Phase::Succeeded => TaskState::Succeeded,
@@ -213,7 +216,7 @@ impl Run {
     ///
     /// # Errors
     /// A result is not available, or the results are too large.
-    pub fn final_result(&self, results: Results<'_>) -> Result<String, String> {
+    pub fn final_result(&self, results: Results<'_>) -> Result<String, InputError> {
         if !self.has_placeholders {
             return self.result(0, results);
         }
@@ -227,7 +230,7 @@ impl Run {
             let result = self.result(id, results)?;
             bytes += result.len();
             if bytes > INPUTS_BYTES_MAX {
-                return Err(too_large());
+                return Err(InputError::TooLarge);
             }
             all.push((self.job.steps[id].name.as_str(), result));
         }
@@ -253,36 +256,22 @@ fn as_json(result: String) -> String {
     if serde_json::from_str::<&RawValue>(&result).is_ok() { result } else { json::string(&result) }
 }
 
-fn too_large() -> String {
-    format!(
-        "the results of the preceding steps exceed {INPUTS_BYTES_MAX} bytes: put the data on shared storage and return its location"
-    )
-}
-
 /// Converts the value of `for_each` to its items, both as JSON. `is_text` is true if the value can consist of lines.
-fn items(list: &str, is_text: bool) -> Result<Vec<String>, String> {
+fn items(list: &str, is_text: bool) -> Result<Vec<String>, StepError> {
     let items: Vec<String> = match (json::elements(list), serde_json::from_str::<String>(list)) {
         (Some(elements), _) => elements.into_iter().map(str::to_owned).collect(),
         (None, Ok(text)) => {
             let lines = text.lines().map(|line| line.trim_end_matches('\r'));
             lines.filter(|line| !line.trim().is_empty()).map(json::string).collect()
         }
-        _ if list == "null" => {
-            return Err(
-                "for_each has no list: a command must write it to $TASKD_RESULT_FILE, or print it and set \
-                        capture = \"lines\""
-                    .to_owned(),
-            );
-        }
+        _ if list == "null" => return Err(StepError::NoList),
         // A single line can happen to be JSON.
         _ if is_text => vec![json::string(list)],
-        _ if list.starts_with('{') => {
-            return Err("for_each requires an array or lines of text, but got an object".to_owned());
-        }
+        _ if list.starts_with('{') => return Err(StepError::NotList),
         _ => vec![list.to_owned()],
     };
     match items.len() {
         ..=ITEMS_MAX => Ok(items),
-        count => Err(format!("for_each has {count} items; the limit is {ITEMS_MAX}")),
+        count => Err(StepError::TooManyItems(count)),
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use coord::log::BodyRef;
+use jobs::DiscardedResult;
 use placement::Now;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::operate::Said;
@@ -131,13 +132,11 @@ impl Engine {
     ///
     /// # Errors
     /// The result was not stored.
-    pub fn step_result(&self, id: TaskId) -> Result<Option<String>, String> {
+    pub fn step_result(&self, id: TaskId) -> Result<Option<String>, DiscardedResult> {
         match self.db.get(id).and_then(|task| task.returned.as_deref()) {
             Some(Returned::Result(text)) => Ok(Some(text.to_string())),
             Some(Returned::Entry) => Ok(self.db.entry(Owner::Task(id), RESULT)),
-            Some(Returned::Discarded | Returned::Body(_)) => {
-                Err("the task log had no room for it; a retry of the run repeats that step".to_owned())
-            }
+            Some(Returned::Discarded | Returned::Body(_)) => Err(DiscardedResult),
             Some(Returned::Error(_) | Returned::Decision(_)) | None => Ok(None),
         }
     }
