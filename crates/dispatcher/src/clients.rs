@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use lifecycle::Mutex;
-use placement::{Batch, Query, QueryResponse, StartResult};
+use placement::{Batch, Query, QueryError, QueryResponse, StartResult};
 use proto::runner::{Presence, Refusal, RunnerRpcClient, Start, StartBatch, StartReply};
 use proto::task::TaskSpec;
 use proto::{AttemptId, FencingToken, Grant, Incarnation, NodeId, TaskId};
@@ -202,7 +202,7 @@ impl Clients {
         let client = self
             .get(&ask.node, &ask.address)
             .await
-            .map_err(|error| QueryFailure::Other(error.to_string()))?;
+            .map_err(|error| QueryFailure::Other(QueryError::Transport(error.to_string())))?;
         if ask.probe {
             let answer = client.start(deadline(START_DEADLINE), padding(token));
             let answer = tokio::time::timeout(START_DEADLINE, answer).await;
@@ -226,7 +226,7 @@ impl Clients {
         };
         tokio::time::timeout(QUERY_DEADLINE, whole).await.unwrap_or_else(|_| {
             self.drop_client(&ask.node);
-            Err(QueryFailure::Other(format!("no response within {QUERY_DEADLINE:?}")))
+            Err(QueryFailure::Other(QueryError::Timeout(QUERY_DEADLINE)))
         })
     }
 
@@ -238,10 +238,10 @@ impl Clients {
         match answer {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(Refusal::StaleToken { seen })) => Err(QueryFailure::Stale(seen)),
-            Ok(Err(refusal)) => Err(QueryFailure::Other(refusal.to_string())),
+            Ok(Err(refusal)) => Err(QueryFailure::Other(QueryError::Rejected(refusal))),
             Err(error) => {
                 self.drop_client(node);
-                Err(QueryFailure::Other(error.to_string()))
+                Err(QueryFailure::Other(QueryError::Transport(error.to_string())))
             }
         }
     }
@@ -285,7 +285,7 @@ fn padding(token: FencingToken) -> StartBatch {
 pub(crate) enum QueryFailure {
     /// The runner has seen a later leader, so this leader has been replaced.
     Stale(proto::Epoch),
-    Other(String),
+    Other(QueryError),
 }
 
 fn pair(
@@ -294,7 +294,7 @@ fn pair(
     presences: Vec<Presence>,
 ) -> Result<(), QueryFailure> {
     if attempts.len() != presences.len() {
-        return Err(QueryFailure::Other("the runner returned the wrong number of results".to_owned()));
+        return Err(QueryFailure::Other(QueryError::ResultCount));
     }
     into.extend(attempts.iter().copied().zip(presences));
     Ok(())

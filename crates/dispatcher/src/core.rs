@@ -115,7 +115,8 @@ impl Core {
         self.hooks.advance(engine, now, room);
         if let Some(nodes) = self.runs.scan(engine, now) {
             for (node, health) in nodes {
-                self.notices.observe_node(engine, &node, health.err());
+                let loss = health.err().map(|loss| loss.to_string());
+                self.notices.observe_node(engine, &node, loss.as_deref());
             }
             self.schedules.run_boot_schedules(engine, now, room);
         }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clock::Instant;
+use proto::api::ApiError;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
-use task_engine::why_finished;
+use task_engine::{UnsupportedKind, why_finished};
 use task_store::{Account, Shares, Task};
 
 /// [Shared](Shares) limit on the failed tasks that the leader logs individually within [`WINDOW`]. It only counts further ones.
@@ -29,7 +30,24 @@ pub struct Failure {
     schedule: Option<String>,
     /// The task that runs the command for this failure, or the reason why the command cannot run. None if no command is
     /// configured.
-    pub hook: Option<Result<TaskId, String>>,
+    pub hook: Option<Result<TaskId, HookError>>,
+}
+
+/// Reason why the command for a failure cannot run.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HookError {
+    /// The command cannot be encoded as a payload. Contains the encoder's message.
+    #[error("{0}")]
+    Encode(String),
+    /// No node runs commands.
+    #[error(transparent)]
+    Kind(UnsupportedKind),
+    /// The queue is full, or the quota of commands is used up.
+    #[error(transparent)]
+    QueueFull(ApiError),
+    /// The task log has no room for the hook.
+    #[error("the task log budget is exhausted")]
+    LogFull,
 }
 
 impl Failure {

@@ -16,7 +16,7 @@ use task_store::{EventCursor, Task, TaskEvent, hook_key, hook_task, record_bytes
 
 use self::callbacks::create_callback;
 use self::environment::inherit;
-use crate::failures::Failure;
+use crate::failures::{Failure, HookError};
 
 /// Maximum number of hooks that are created in one turn. It bounds the delay of other requests.
 const HOOKS_MAX: usize = 1_024;
@@ -104,7 +104,7 @@ fn create_hook(
     id: TaskId,
     failure: &Failure,
     room: &mut u64,
-) -> Result<Option<TaskId>, String> {
+) -> Result<Option<TaskId>, HookError> {
     let Some(task) = engine.db().get(id) else { return Ok(None) };
     let own = task.spec.rules().on_failure.as_ref();
     let general = engine.settings().on_failure.command.as_ref().filter(|_| task.step_of().is_none());
@@ -125,7 +125,7 @@ fn create_hook(
     if own.is_some() {
         inherit(engine, task, &mut payload);
     }
-    let payload = serde_json::to_vec(&payload).map_err(|error| error.to_string())?;
+    let payload = serde_json::to_vec(&payload).map_err(|error| HookError::Encode(error.to_string()))?;
     let mut spec = TaskSpec::new(task_spec::EXEC, payload);
     // The hook of a job's step comes from the configuration, which the run's owner may not be allowed to read.
     let is_configured = task.step_of().is_some_and(|step| step.job.is_some());
@@ -142,10 +142,10 @@ fn create_hook(
     }
     spec.rules = Some(Box::new(rules));
 
-    engine.check_kind(task_spec::EXEC)?;
-    engine.check_room_for_hook(&spec).map_err(|error| error.message)?;
+    engine.check_kind(task_spec::EXEC).map_err(HookError::Kind)?;
+    engine.check_room_for_hook(&spec).map_err(HookError::QueueFull)?;
     let bytes = record_bytes(&spec) + spec.payload.len() as u64;
-    *room = engine.admit_bytes(*room, &spec, bytes).ok_or("the task log budget is exhausted")?;
+    *room = engine.admit_bytes(*room, &spec, bytes).ok_or(HookError::LogFull)?;
     create_follow_up(engine, now, hook, spec);
     Ok(Some(hook))
 }

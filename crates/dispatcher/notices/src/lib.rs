@@ -34,7 +34,7 @@ use self::deadlines::Deadlines;
 use self::outbox::Outbox;
 use self::suspensions::Suspensions;
 
-pub use self::failures::{Failure, FailureLog};
+pub use self::failures::{Failure, FailureLog, HookError};
 pub use self::hooks::Hooks;
 pub use self::unmatched::unmatched;
 

@@ -34,6 +34,6 @@ pub use self::queue::parked::Parked;
 pub use self::queue::rounds::Share;
 pub use self::queue::{ClassId, Head, Next, Queue};
 pub use self::rates::{Delay, KEYS_MAX, Rates, queue_limit};
-pub use self::requests::{Batch, Query, QueryResponse, StartResult};
+pub use self::requests::{Batch, Query, QueryError, QueryResponse, StartResult};
 pub use self::requirements::{asks_for_abilities, extract_requirements, lacks_requirements};
 pub use self::waiting::{Completion, Timer, Waiting};

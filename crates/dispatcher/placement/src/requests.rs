@@ -1,5 +1,7 @@
 //! Requests from the leader to runners, and their results.
 
+use std::time::Duration;
+
 use coord::log::BodyRef;
 use proto::runner::{Inventory, Presence, Refusal, Start, StartReply};
 use proto::{AttemptId, Grant, Incarnation, NodeId};
@@ -56,4 +58,24 @@ pub struct QueryResponse {
     pub presences: Vec<(AttemptId, Presence)>,
     /// All attempts that the runner has. The list is taken after `presences`.
     pub inventory: Inventory,
+}
+
+/// The reason why a [`Query`] has no usable response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QueryError {
+    /// The connection or a call failed. Contains the transport's message.
+    #[error("{0}")]
+    Transport(String),
+    /// The runner did not respond within this time.
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    /// The runner rejected a call.
+    #[error(transparent)]
+    Rejected(Refusal),
+    /// The response does not have one result for each attempt.
+    #[error("the runner returned the wrong number of results")]
+    ResultCount,
+    /// The response came from this other node.
+    #[error("a different node ({0}) responded at the node's address")]
+    WrongNode(NodeId),
 }

@@ -23,7 +23,18 @@ const MISSING_MS: u64 = 15_000;
 pub(crate) const NODES_PREFIX: &str = "nodes/";
 
 /// `Ok` if a node is responding, or the reason why it counts as lost.
-pub type Health = Result<(), &'static str>;
+pub type Health = Result<(), NodeLoss>;
+
+/// The reason why a node counts as lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NodeLoss {
+    /// The node's session is alive, but its heartbeats have stopped.
+    #[error("the node is a cluster member but is not sending heartbeats")]
+    NoHeartbeats,
+    /// The node is no longer a member, and did not report a shutdown.
+    #[error("the node left the cluster without a graceful shutdown")]
+    Left,
+}
 
 /// The reason why a run has no nodes for its steps.
 pub(crate) enum Hold {
@@ -247,8 +258,8 @@ impl Runs {
         match (member.is_some(), was_stopped) {
             (false, None | Some(true)) => None,
             _ if engine.db().settings().drain(node).is_some() => None,
-            (true, _) => Some(Err("the node is a cluster member but is not sending heartbeats")),
-            (false, Some(false)) => Some(Err("the node left the cluster without a graceful shutdown")),
+            (true, _) => Some(Err(NodeLoss::NoHeartbeats)),
+            (false, Some(false)) => Some(Err(NodeLoss::Left)),
         }
     }
 

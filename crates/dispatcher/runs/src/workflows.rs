@@ -36,7 +36,7 @@ use self::throttle::{Lane, Stage, Throttle};
 use crate::Position;
 
 pub(crate) use self::ending::next_round;
-pub use self::history::replay;
+pub use self::history::{ExceededLimit, replay};
 pub use self::review::review_decisions;
 pub(crate) use self::signals::{is_replaced, signal_without_gate};
 pub(crate) use self::tasks::account_of_steps;

@@ -90,7 +90,7 @@ impl Core {
             };
             let inputs = self.runs.worker_step_inputs(&self.engine, task);
             let replay = runs::replay(&self.engine, task).transpose();
-            let replay = replay.map_err(|problem| self.engine.fail_unsendable(now, attempt, problem));
+            let replay = replay.map_err(|limit| self.engine.fail_unsendable(now, attempt, limit.to_string()));
             let added = replay.ok().and_then(|replay| {
                 let start_bytes = self.engine.add_start(now, attempt, inputs, &mut sync)?;
                 let (replay, replay_bytes) = replay.unzip();

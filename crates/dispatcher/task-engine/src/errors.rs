@@ -23,6 +23,25 @@ impl instruments::Value for Rejection {
     const LABEL: &'static str = "reason";
 }
 
+/// Reason why no node can run tasks of a kind.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnsupportedKind {
+    /// The kind contains an invalid character.
+    #[error("invalid kind {0:?}: use only letters, digits, '.', '_' and '-'")]
+    Malformed(String),
+    /// No node has enabled the kind.
+    #[error(
+        "no node runs tasks of kind {kind:?} (available kinds: {available}). Use an available kind, \
+         add --worker if a worker runs it, or enable this kind in a node configuration file and restart that node"
+    )]
+    Unavailable {
+        /// The requested kind.
+        kind: String,
+        /// The kinds that nodes run, separated by commas, or `none`.
+        available: String,
+    },
+}
+
 /// Returns the error for an invalid request.
 pub fn invalid(error: impl ToString) -> ApiError {
     ApiError::new(ApiErrorKind::Invalid, error.to_string())

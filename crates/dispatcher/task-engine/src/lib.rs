@@ -79,6 +79,6 @@ pub use self::engine::testing;
 pub use self::engine::workers::WorkerSync;
 pub use self::engine::workers::outcomes::error_summary;
 pub use self::engine::{Engine, FRESH_HEARTBEATS};
-pub use self::errors::{Rejection, invalid, superseded};
+pub use self::errors::{Rejection, UnsupportedKind, invalid, superseded};
 pub use self::incomplete::{InStart, InView, Incomplete};
 pub use self::settings::{OnFailure, Settings};

@@ -66,7 +66,7 @@ fn a_full_log_is_not_filled_with_hooks() {
     core.run_due_controllers(NOW, &mut 100);
     let told = told(&mut core);
     let hook = told.first().and_then(|failure| failure.hook.clone());
-    assert!(matches!(&hook, Some(Err(why)) if why.contains("budget is exhausted")), "{told:?}");
+    assert!(matches!(&hook, Some(Err(why)) if why.to_string().contains("budget is exhausted")), "{told:?}");
     assert_eq!(core.db().iter().count(), 1);
     assert!(!core.hooks.is_due(&core.engine), "and nobody waits for room");
 }

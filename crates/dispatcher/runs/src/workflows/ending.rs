@@ -61,7 +61,7 @@ pub(super) fn ending(engine: &Engine, history: &History<'_>) -> Option<Ending> {
     }
     let new = history.decision.iter().flat_map(|it| &it.steps).filter(|it| history.step(&it.name).is_none());
     if let Some(problem) = history.exceeded_limit(new.count()) {
-        return failed(problem);
+        return failed(problem.to_string());
     }
     if let Some(decider) = history.decider.filter(|task| task.first_outcome().is_failure()) {
         return engine.error_of_step(decider.id()).map(Ending::Failed);

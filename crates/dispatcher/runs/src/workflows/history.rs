@@ -184,23 +184,34 @@ impl<'a> History<'a> {
         (self.bytes > HISTORY_BYTES_MAX / 2).then(|| "over half of the limit of 2 MiB of history".to_owned())
     }
 
-    /// Describes the limit that the workflow exceeds if it gets `new` more steps.
-    pub(super) fn exceeded_limit(&self, new: usize) -> Option<String> {
+    /// Returns the limit that the workflow exceeds if it gets `new` more steps.
+    pub(super) fn exceeded_limit(&self, new: usize) -> Option<ExceededLimit> {
         if self.count() + new > STEPS_MAX {
-            return Some(proto::workflow::too_many_steps());
+            return Some(ExceededLimit::Steps);
         }
-        (self.bytes > HISTORY_BYTES_MAX).then(|| {
-            format!(
-                "the workflow's history is too large ({} bytes, maximum {HISTORY_BYTES_MAX}): let its steps \
-                 return references to large data",
-                self.bytes
-            )
-        })
+        (self.bytes > HISTORY_BYTES_MAX).then_some(ExceededLimit::History { bytes: self.bytes })
     }
 }
 
+/// The limit that a workflow exceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExceededLimit {
+    /// The workflow has more than [`STEPS_MAX`] steps.
+    #[error("{}", proto::workflow::too_many_steps())]
+    Steps,
+    /// The history is larger than [`HISTORY_BYTES_MAX`].
+    #[error(
+        "the workflow's history is too large ({bytes} bytes, maximum {HISTORY_BYTES_MAX}): let its steps \
+         return references to large data"
+    )]
+    History {
+        /// The size of the history.
+        bytes: usize,
+    },
+}
+
 /// Returns the state that a decision replays, and its size in bytes. Returns `None` if the task is not a decision.
-pub fn replay(engine: &Engine, task: &Task) -> Option<Result<(Replay, usize), String>> {
+pub fn replay(engine: &Engine, task: &Task) -> Option<Result<(Replay, usize), ExceededLimit>> {
     let run = engine.db().run_of(task).filter(|_| task.is_decision())?;
     let history = History::load(engine, run)?;
     if let Some(problem) = history.exceeded_limit(0) {

@@ -13,7 +13,7 @@ use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 use super::Engine;
 use super::unique::record_growth;
 use crate::effect::Effect;
-use crate::errors::{Rejection, disk_full, log_full};
+use crate::errors::{Rejection, UnsupportedKind, disk_full, log_full};
 
 /// Upper bound on the options and the inline payload of a task, in bytes. With its attempts, the record must fit into a log segment of
 /// 64 KiB, or the leader could not write it.
@@ -118,7 +118,7 @@ impl Engine {
         if spec.rules().worker {
             return self.check_worker_task(spec);
         }
-        self.check_kind(&spec.kind).map_err(|message| ApiError::new(ApiErrorKind::Invalid, message))
+        self.check_kind(&spec.kind).map_err(crate::invalid)
     }
 
     /// Checks that no member that may become leader would drop an option of the task.
@@ -133,16 +133,13 @@ impl Engine {
     ///
     /// # Errors
     /// The kind is malformed, or no node runs it.
-    pub fn check_kind(&self, kind: &str) -> Result<(), String> {
+    pub fn check_kind(&self, kind: &str) -> Result<(), UnsupportedKind> {
         if !kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)) {
-            return Err(format!("invalid kind {kind:?}: use only letters, digits, '.', '_' and '-'"));
+            return Err(UnsupportedKind::Malformed(kind.to_owned()));
         }
         let Some(kinds) = self.fleet.kinds_without(kind) else { return Ok(()) };
-        let kinds = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
-        Err(format!(
-            "no node runs tasks of kind {kind:?} (available kinds: {kinds}). Use an available kind, \
-             add --worker if a worker runs it, or enable this kind in a node configuration file and restart that node"
-        ))
+        let available = if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") };
+        Err(UnsupportedKind::Unavailable { kind: kind.to_owned(), available })
     }
 
     /// Checks whether the queue is full, and whether the quota of the task's kind allows it to wait.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use attempts::{Budget, Sent};
-use placement::{Now, Query, QueryResponse, Runner};
+use placement::{Now, Query, QueryError, QueryResponse, Runner};
 use proto::leader::{Heartbeat, HeartbeatReply, OutcomeReport};
 use proto::runner::{Outcome, Presence};
 use proto::task::TaskState;
@@ -199,19 +199,20 @@ impl Engine {
     }
 
     /// Handles a runner's response to queries, or the reason why it did not respond.
-    pub fn query_finished(&mut self, now: Now, query: Query, response: Result<QueryResponse, String>) {
+    pub fn query_finished(&mut self, now: Now, query: Query, response: Result<QueryResponse, QueryError>) {
         let node = query.node.clone();
         self.fleet.finish_query(&node, now.at);
         let response = response.and_then(|response| {
             if response.inventory.node == node {
                 Ok(response)
             } else {
-                Err(format!("a different node ({}) responded at the node's address", response.inventory.node))
+                Err(QueryError::WrongNode(response.inventory.node))
             }
         });
         let QueryResponse { presences, inventory } = match response {
             Ok(response) => response,
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 tracing::debug!(target: "dispatcher::heartbeats", %node, reason, "runner did not respond; retrying");
                 for (attempts, cancel) in [(query.cancel, true), (query.confirm, false)] {
                     for attempt in attempts {

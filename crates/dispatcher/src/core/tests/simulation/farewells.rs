@@ -233,7 +233,9 @@ impl Stop {
                 for ask in std::mem::take(&mut self.asks) {
                     let machine = if ask.node == self.node.node { &mut self.node } else { &mut self.other };
                     let answer = machine.alive.then(|| machine.answer(&ask, self.epoch, 1_000));
-                    self.core.engine.query_finished(NOW, ask, answer.ok_or_else(|| "unreachable".to_owned()));
+                    let answer =
+                        answer.ok_or_else(|| placement::QueryError::Transport("unreachable".to_owned()));
+                    self.core.engine.query_finished(NOW, ask, answer);
                 }
             }
             Step::Arrive(number) => {

@@ -135,7 +135,7 @@ impl SimulatedCluster {
         let answer = if machine.reachable() && machine.inbound.passes(&ask) {
             Ok(machine.answer(&ask, epoch, ms))
         } else {
-            Err("unreachable".to_owned())
+            Err(placement::QueryError::Transport("unreachable".to_owned()))
         };
         self.core.engine.query_finished(now, ask, answer);
     }
