@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clock::BootClock;
 use dispatcher::storage::{
-    Authority, BodyFailure, BodyRef, Change, Commit, Failure, Log, Opened, Refused, Storage,
+    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Refused,
+    Storage,
 };
 use dispatcher::{Config, ConnectError, Dispatcher, Handle, MemberInfo, OnFailure, Retention, Runners};
 use futures::future::BoxFuture;
@@ -241,13 +242,13 @@ impl Log for Memory {
 struct Shared(Arc<Memory>);
 
 impl Storage for Shared {
-    fn open(&mut self, _: CancellationToken) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&mut self, _: CancellationToken) -> BoxFuture<'_, Result<Opened, OpenError>> {
         let log = Arc::clone(&self.0);
         async move { Ok(Opened { log, live: vec![], standby: None, session_timeout: Duration::from_secs(4) }) }
             .boxed()
     }
 
-    fn close(self: Box<Self>, _: Duration) -> BoxFuture<'static, Result<(), String>> {
+    fn close(self: Box<Self>, _: Duration) -> BoxFuture<'static, Result<(), CloseError>> {
         async { Ok(()) }.boxed()
     }
 }

@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Options;
 use crate::standby::{Standby, StandbyDatabase};
 use crate::storage::{
-    Authority, BodyFailure, BodyRef, Change, Commit, Failure, Log, Opened, Refused, Storage,
+    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Log, OpenError, Opened, Refused,
+    Storage,
 };
 
 /// Pause before the next attempt to connect to ZooKeeper.
@@ -100,22 +101,20 @@ impl FencedLog {
         }
     }
 
-    async fn opened(&mut self) -> Result<Opened, String> {
+    async fn opened(&mut self) -> Result<Opened, OpenError> {
         let (link, known) = self.connected().await;
         let (ahead, database) = known.unzip();
         let session_timeout = link.session_timeout().max(self.coord.session_timeout);
         let layout = Layout::of(&self.coord);
         let (options, progress) = (self.options.clone(), self.progress.clone());
         let opened = TaskLog::open_under(link, layout, &self.term, options, ahead, progress).await;
-        let (log, replayed) = opened.map_err(|error| error.to_string())?;
+        let (log, replayed) = opened.map_err(OpenError::Log)?;
         let (live, standby) = match (replayed, database) {
             (Replayed::Whole(live), _) => (live, None),
             (Replayed::Since(since), Some(database)) => {
                 (Vec::new(), Some(StandbyDatabase { database, since }))
             }
-            (Replayed::Since(_), None) => {
-                return Err("the task log was replayed from a standby that does not exist".to_owned());
-            }
+            (Replayed::Since(_), None) => return Err(OpenError::NoStandby),
         };
         let handle = log.handle();
         self.log = Some(log);
@@ -137,18 +136,18 @@ impl FencedLog {
 }
 
 impl Storage for FencedLog {
-    fn open(&mut self, cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&mut self, cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, OpenError>> {
         async move {
             tokio::select! {
                 biased;
-                () = cancel.cancelled() => Err("cancelled".to_owned()),
+                () = cancel.cancelled() => Err(OpenError::Cancelled),
                 opened = self.opened() => opened,
             }
         }
         .boxed()
     }
 
-    fn close(mut self: Box<Self>, within: Duration) -> BoxFuture<'static, Result<(), String>> {
+    fn close(mut self: Box<Self>, within: Duration) -> BoxFuture<'static, Result<(), CloseError>> {
         async move {
             let mut problems = Vec::new();
             self.relay.shutdown().await;
@@ -167,7 +166,7 @@ impl Storage for FencedLog {
                     problems.push(error.to_string());
                 }
             }
-            if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+            if problems.is_empty() { Ok(()) } else { Err(CloseError { problems }) }
         }
         .boxed()
     }

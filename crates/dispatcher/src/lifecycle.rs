@@ -116,7 +116,7 @@ async fn begin(
 ) -> Result<Loop, RecoverFailure> {
     let Inputs { token, lease, claimed, members, runners, progress } = inputs;
     let Opened { log, live, standby, session_timeout } =
-        storage.open(cancel).await.map_err(RecoverFailure::Log)?;
+        storage.open(cancel).await.map_err(|error| RecoverFailure::Log(error.to_string()))?;
     config.failpoints.hold("dispatcher.recover").await;
     let warm = standby.is_some();
     let read = progress.clone();
@@ -250,8 +250,8 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
     }
     tracing::debug!("dispatcher loop stopped");
     let left = until.saturating_duration_since(tokio::time::Instant::now());
-    if let Err(problem) = storage.close(left).await {
-        problems.push(problem);
+    if let Err(error) = storage.close(left).await {
+        problems.push(error.to_string());
     }
     let Loop { epoch, config, .. } = &work;
     config.failpoints.record(config.clock.now(), || format!("close dispatcher id={}", epoch.0));
@@ -260,7 +260,7 @@ pub(crate) async fn stop(mut work: Loop, storage: Box<dyn Storage>, within: Dura
 
 /// Closes the storage after the dispatcher could not start.
 pub(crate) async fn unwind(storage: Box<dyn Storage>) {
-    if let Err(problem) = storage.close(UNWIND).await {
-        tracing::warn!(problem, "cannot close the task log after a failed recovery");
+    if let Err(error) = storage.close(UNWIND).await {
+        tracing::warn!(problem = error.to_string(), "cannot close the task log after a failed recovery");
     }
 }

@@ -121,19 +121,41 @@ pub struct Opened {
     pub session_timeout: Duration,
 }
 
+/// Reason why [`Storage::open`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The caller canceled the operation.
+    #[error("cancelled")]
+    Cancelled,
+    /// The log cannot be taken over or read.
+    #[error(transparent)]
+    Log(coord::log::OpenError),
+    /// The log returned only the changes since a standby's copy, but there is no standby.
+    #[error("the task log was replayed from a standby that does not exist")]
+    NoStandby,
+}
+
+/// Error of [`Storage::close`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .problems.join("; "))]
+pub struct CloseError {
+    /// One message for each resource that was abandoned.
+    pub problems: Vec<String>,
+}
+
 /// Opens and closes the log for one term of leadership.
 pub trait Storage: Debug + Send {
     /// Opens and reads the log, and prevents earlier leaders from writing to it.
     ///
     /// # Errors
     /// The log cannot be opened or read. [`close`](Self::close) has to be called nevertheless.
-    fn open(&mut self, cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, String>>;
+    fn open(&mut self, cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, OpenError>>;
 
     /// Writes queued changes and closes the log. Any work that has not finished after `within` is abandoned.
     ///
     /// # Errors
-    /// A resource could not be closed and was abandoned. The message names it.
-    fn close(self: Box<Self>, within: Duration) -> BoxFuture<'static, Result<(), String>>;
+    /// A resource could not be closed and was abandoned.
+    fn close(self: Box<Self>, within: Duration) -> BoxFuture<'static, Result<(), CloseError>>;
 }
 
 /// Reports whether this node is still the leader.

@@ -54,7 +54,7 @@ impl LogOptions {
     ///
     /// # Errors
     /// Names the option that is out of range, with its limits.
-    pub fn check(&self) -> Result<(), &'static str> {
+    pub(super) fn check(&self) -> Result<(), &'static str> {
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes_max) {
             return Err("segment_bytes_max must be between 1 KiB and 64 KiB");
         }

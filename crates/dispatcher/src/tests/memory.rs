@@ -13,7 +13,8 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::storage::{
-    Authority, BodyFailure, BodyRef, Change, Commit, Failure, Live, Log, Opened, Refused, Storage,
+    Authority, BodyFailure, BodyRef, Change, CloseError, Commit, Failure, Live, Log, OpenError, Opened,
+    Refused, Storage,
 };
 
 type Done = oneshot::Sender<Result<(), Failure>>;
@@ -180,7 +181,7 @@ impl Log for MemoryLog {
 }
 
 impl Storage for MemoryLog {
-    fn open(&mut self, _cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&mut self, _cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, OpenError>> {
         let state = self.state();
         let live = state.records.iter().filter_map(|(key, (revision, body))| {
             Some(Live { key: *key, revision: *revision, body: body.clone()? })
@@ -192,7 +193,7 @@ impl Storage for MemoryLog {
             .boxed()
     }
 
-    fn close(self: Box<Self>, _within: Duration) -> BoxFuture<'static, Result<(), String>> {
+    fn close(self: Box<Self>, _within: Duration) -> BoxFuture<'static, Result<(), CloseError>> {
         async { Ok(()) }.boxed()
     }
 }

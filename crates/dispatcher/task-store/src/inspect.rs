@@ -6,7 +6,7 @@ use coord::log::BodyRef;
 use proto::task::TaskState;
 use serde::{Serialize, Serializer};
 
-use crate::record::{self, Record};
+use crate::record::{self, Record, Unreadable};
 
 /// A decoded record of the task log, for inspection. It is serialized with the same field names as in the log.
 #[derive(Debug)]
@@ -15,9 +15,9 @@ pub struct Inspected(Record);
 /// Decodes the record that the task log holds under `key`.
 ///
 /// # Errors
-/// The record is corrupt, or was written by a later release. The error message distinguishes the two cases.
-pub fn inspect(key: u128, bytes: &[u8]) -> Result<Inspected, String> {
-    record::decode(key, bytes).map(Inspected).map_err(|error| text::with_causes(&error))
+/// The record is corrupt, or was written by a later release.
+pub fn inspect(key: u128, bytes: &[u8]) -> Result<Inspected, Unreadable> {
+    record::decode(key, bytes).map(Inspected)
 }
 
 impl Inspected {

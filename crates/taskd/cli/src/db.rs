@@ -193,7 +193,7 @@ fn dump_all(found: &Found, args: &DumpArgs) -> Result<Exit, Failure> {
                 }
                 Some(Err(error)) => {
                     value["kind"] = "unreadable".into();
-                    value["error"] = error.into();
+                    value["error"] = text::with_causes(&error).into();
                 }
             }
             line(&value)?;

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::release_3::Release3Log;
 use crate::fenced_log::Fenced;
-use crate::storage::{Log, Opened, Storage};
+use crate::storage::{CloseError, Log, OpenError, Opened, Storage};
 use crate::tests::{Term, lead_on};
 
 pub(super) const BUDGET: u64 = 1 << 20;
@@ -37,7 +37,7 @@ struct Simulated {
 }
 
 impl Storage for Simulated {
-    fn open(&mut self, _cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, String>> {
+    fn open(&mut self, _cancel: CancellationToken) -> BoxFuture<'_, Result<Opened, OpenError>> {
         let options = LogOptions {
             segment_bytes_max: 16 * 1024,
             budget_bytes: BUDGET,
@@ -58,7 +58,7 @@ impl Storage for Simulated {
         .boxed()
     }
 
-    fn close(self: Box<Self>, _within: Duration) -> BoxFuture<'static, Result<(), String>> {
+    fn close(self: Box<Self>, _within: Duration) -> BoxFuture<'static, Result<(), CloseError>> {
         async { Ok(()) }.boxed()
     }
 }

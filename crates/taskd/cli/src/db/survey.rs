@@ -6,7 +6,7 @@ use std::time::Duration;
 use coord::log::BodyRef;
 use coord::log::reading::{Segment, Stored};
 use proto::task::TaskState;
-use task_store::{Inspected, inspect};
+use task_store::{Inspected, Unreadable, inspect};
 
 /// The maximum number of problems of one kind that are listed individually. The others are only counted.
 const TOLD_MAX: usize = 100;
@@ -29,7 +29,7 @@ pub(crate) struct Newest {
     pub(crate) segment: u64,
     bytes: u64,
     /// The decoded record, or the reason why it cannot be decoded. `None` if the entry deletes the key.
-    pub(crate) record: Option<Result<Inspected, String>>,
+    pub(crate) record: Option<Result<Inspected, Unreadable>>,
 }
 
 /// The result of analyzing a cluster's task log.
@@ -135,7 +135,9 @@ impl Survey {
             }
         }
         let unreadable = self.keys.iter().filter_map(|(key, newest)| match &newest.record {
-            Some(Err(error)) => Some(format!("{key:032x} in segment {}: {error}", newest.segment)),
+            Some(Err(error)) => {
+                Some(format!("{key:032x} in segment {}: {}", newest.segment, text::with_causes(error)))
+            }
             _ => None,
         });
         let unreadable: Vec<_> = unreadable.collect();
