@@ -45,7 +45,7 @@ pub(super) async fn encrypt(
     ca: Option<&Path>,
     stream: Box<dyn Stream>,
 ) -> Result<Box<dyn Stream>, String> {
-    trust(ca).await?.encrypt(&url.host, stream).await
+    trust(ca).await?.encrypt(&url.host, stream).await.map_err(|error| error.to_string())
 }
 
 /// Returns the certificates of the `ca` file, or else of the system. They are read each time, so changes need no restart.

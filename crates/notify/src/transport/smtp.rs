@@ -138,7 +138,8 @@ async fn open(mail: &Mail, ca: Option<&Path>) -> Result<AsyncSmtpConnection, Str
         .dangerous_accept_invalid_certs(true)
         .dangerous_accept_invalid_hostnames(true);
     connection.starttls(tls.build_rustls().map_err(failed)?, &client).await.map_err(failed)?;
-    trust.verify(&mail.server.host, connection.certificate_chain().map_err(failed)?)?;
+    let chain = connection.certificate_chain().map_err(failed)?;
+    trust.verify(&mail.server.host, chain).map_err(|error| error.to_string())?;
     Ok(connection)
 }
 

@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(grants.to_string(), r#"run = ["backup", "db-*", "exec"]"#);
         assert_ne!(rules.fingerprint(), parse("'backup'").unwrap().fingerprint());
         for invalid in ["''", "'Backup'", "'db.*'", "'*-dump'", "[1]"] {
-            assert!(matches!(parse(invalid), Err((Some(3), _))), "{invalid}");
+            assert_eq!(parse(invalid).unwrap_err().line, Some(3), "{invalid}");
         }
     }
 }

@@ -31,6 +31,16 @@ pub struct Rules {
     grants: BTreeMap<Principal, Grants>,
 }
 
+/// An error in the text of the access rules.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
+pub struct ParseError {
+    /// Line of the error, counted from 1, if it has one.
+    pub line: Option<usize>,
+    /// The error message, including a hint.
+    pub message: String,
+}
+
 /// An error in loading the access rules.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
@@ -72,28 +82,32 @@ impl Rules {
             Unreadable::Io(source) => AccessError::Unreadable { path: path.to_owned(), source },
             error => AccessError::Invalid { path: path.to_owned(), line: None, message: error.to_string() },
         })?;
-        Self::parse(&text).map_err(|(line, message)| AccessError::Invalid {
+        Self::parse(&text).map_err(|ParseError { line, message }| AccessError::Invalid {
             path: path.to_owned(),
             line,
             message: text::excerpt(&message, MESSAGE_BYTES_MAX),
         })
     }
 
-    /// Parses the text of an access file. An error consists of the line, counted from 1, and a message.
-    pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
+    /// Parses the text of an access file.
+    ///
+    /// # Errors
+    /// The text is not TOML, or a rule is invalid.
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         let line_at = |at: usize| {
             1 + text.as_bytes()[..at.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
         };
-        text::check_toml_depth(text).map_err(|error| (Some(line_at(error.offset)), error.to_string()))?;
+        text::check_toml_depth(text)
+            .map_err(|error| ParseError { line: Some(line_at(error.offset)), message: error.to_string() })?;
         let table = DeTable::parse(text).map_err(|error| {
             let line = error.span().map(|span| line_at(span.start));
             let written = line.and_then(|line| text.lines().nth(line - 1)).unwrap_or_default();
             let hint = text::toml_slip(written).map(|hint| format!(" ({hint})")).unwrap_or_default();
-            (line, format!("{}{hint}", error.message()))
+            ParseError { line, message: format!("{}{hint}", error.message()) }
         })?;
         let mut rules = Self::default();
         for (key, value) in table.get_ref() {
-            let wrong = |(at, message): Slip| (Some(line_at(at)), message);
+            let wrong = |(at, message): Slip| ParseError { line: Some(line_at(at)), message };
             let at = key.span().start;
             match key.get_ref().as_ref() {
                 "operator" => rules.operator = principals("operator", value).map_err(wrong)?,
@@ -111,7 +125,7 @@ impl Rules {
                 other => return Err(wrong((at, unknown_key(other, &KEYS)))),
             }
         }
-        rules.check().map_err(|message| (None, message))?;
+        rules.check().map_err(|message| ParseError { line: None, message })?;
         Ok(rules)
     }
 
@@ -272,7 +286,7 @@ mod tests {
     fn deep_nesting_is_rejected_before_it_overflows_the_stack() {
         let key = ["a"; 79].join(".");
         let text = format!("\noperator = {}1{}", format!("{{ {key} = ").repeat(78), "}".repeat(78));
-        let (line, message) = Rules::parse(&text).unwrap_err();
+        let ParseError { line, message } = Rules::parse(&text).unwrap_err();
         assert!(line == Some(2) && message.contains("nested more than"), "{message}");
     }
     use crate::User;
@@ -374,7 +388,7 @@ expires = \"2027-03-01\"
                 "token \"ci\": invalid expires value \"1.3.2027\"",
             ),
         ] {
-            let (at, message) = Rules::parse(&text).unwrap_err();
+            let ParseError { line: at, message } = Rules::parse(&text).unwrap_err();
             assert!(message.contains(says), "{text}\n{message}");
             assert_eq!(at, line, "{text}\n{message}");
         }

@@ -18,6 +18,11 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, 
 use crate::alert::reason;
 use crate::ensemble::ServerOrNode;
 
+/// The error for a local certificate that peers would reject now, because its chain has expired or is not yet valid.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", reason(.0))]
+pub struct InvalidDates(rustls::Error);
+
 /// The local key and certificate, and the trusted CAs.
 pub struct Credentials {
     pub(crate) server: Arc<ServerConfig>,
@@ -211,8 +216,8 @@ impl Credentials {
     ///
     /// # Errors
     /// A certificate of the chain has expired or is not yet valid.
-    pub fn check_dates(&self) -> Result<(), String> {
-        self.verify_own(UnixTime::now()).map_err(|error| reason(&error))
+    pub fn check_dates(&self) -> Result<(), InvalidDates> {
+        self.verify_own(UnixTime::now()).map_err(InvalidDates)
     }
 
     /// Returns the local certificate.

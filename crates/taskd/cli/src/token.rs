@@ -27,7 +27,7 @@ pub(super) fn new(output: Output, args: &NewTokenArgs) -> Result<Exit, Failure> 
         if grants.is_empty() { format!(", and assign a role to \"token:{name}\"") } else { String::new() };
     // Validate the entry now, because the nodes would reject the whole file if it were invalid.
     Rules::parse(&format!("operator = [\"user:root\"]\n{lines}"))
-        .map_err(|(_, message)| Failure::new(Exit::Usage, message))?;
+        .map_err(|error| Failure::new(Exit::Usage, error.message))?;
     let json = || {
         serde_json::json!({
             "name": name, "token": secret, "sha256": sha256, "expires": args.expires,

@@ -139,7 +139,7 @@ impl Encryption {
     fn unless_worse(&self, new: Option<Credentials>) -> Result<Option<Credentials>, Problem> {
         let is_valid = || self.tls.credentials().is_some_and(|present| present.check_dates().is_ok());
         match new.as_ref().map(Credentials::check_dates) {
-            Some(Err(why)) if is_valid() => Err(Problem::at("tls.cert", why)),
+            Some(Err(why)) if is_valid() => Err(Problem::at("tls.cert", why.to_string())),
             _ => Ok(new),
         }
     }

@@ -1,6 +1,6 @@
 //! Parses an input as an access file, and checks that rewriting it preserves the rules.
 
-use access::Rules;
+use access::{ParseError, Rules};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -16,7 +16,7 @@ pub(crate) fn check(input: &[u8]) {
             assert_eq!(again, rules, "{turned}");
             assert_eq!(again.fingerprint(), rules.fingerprint());
         }
-        Err((line, message)) => {
+        Err(ParseError { line, message }) => {
             let lines = file.split('\n').count();
             assert!(
                 line.is_none_or(|line| (1..=lines).contains(&line)),

@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
-pub use trust::Trust;
+pub use trust::{HandshakeError, Trust};
 
 /// The timeout of name resolution. It lets the resolver fall back to a second server, which it does after 5 s.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(12);

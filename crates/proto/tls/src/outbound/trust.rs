@@ -14,6 +14,37 @@ use super::Stream;
 use super::verifier::Verifier;
 use crate::credentials::provider;
 
+/// The reason why a server is not trusted, or the handshake with it failed. It does not name the host.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The host is neither a DNS name nor an IP address.
+    #[error("invalid host name")]
+    InvalidHost,
+    /// The server's certificate chain is empty.
+    #[error("the server presented no certificate")]
+    NoCertificate,
+    /// The certificate was issued for other hosts.
+    #[error(
+        "TLS handshake failed: the certificate is not valid for the host name, which its subjectAltName must list"
+    )]
+    WrongName,
+    /// No trusted certificate has signed the server's.
+    #[error(
+        "TLS handshake failed: the certificate has an unknown issuer; set {key} to the issuer's certificate, or to the server's \
+         if it is self-signed"
+    )]
+    UnknownIssuer {
+        /// The configuration key that selects the trusted certificates.
+        key: &'static str,
+    },
+    /// The certificate is invalid for another reason, such as its dates.
+    #[error("TLS handshake failed: {}", crate::alert::reason(.0))]
+    Certificate(rustls::Error),
+    /// The connection or the protocol failed.
+    #[error("TLS handshake failed: {0}")]
+    Other(io::Error),
+}
+
 /// The certificates against which servers are verified.
 #[derive(Clone, Debug)]
 pub struct Trust {
@@ -42,42 +73,42 @@ impl Trust {
         Some(Self { key, verifier, config: Arc::new(config) })
     }
 
-    /// Performs the TLS handshake with `host`. The caller sets the deadline. Errors do not name the host.
-    pub async fn encrypt(&self, host: &str, stream: Box<dyn Stream>) -> Result<Box<dyn Stream>, String> {
+    /// Performs the TLS handshake with `host`. The caller sets the deadline.
+    pub async fn encrypt(
+        &self,
+        host: &str,
+        stream: Box<dyn Stream>,
+    ) -> Result<Box<dyn Stream>, HandshakeError> {
         match TlsConnector::from(Arc::clone(&self.config)).connect(server_name(host)?, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(self.describe(&error)),
+            Err(error) => Err(self.classify(error)),
         }
     }
 
     /// Verifies the DER certificates that `host` presented in the handshake of another library.
-    pub fn verify(&self, host: &str, chain: Vec<Vec<u8>>) -> Result<(), String> {
+    pub fn verify(&self, host: &str, chain: Vec<Vec<u8>>) -> Result<(), HandshakeError> {
         let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
-        let (own, others) = chain.split_first().ok_or("the server presented no certificate")?;
+        let (own, others) = chain.split_first().ok_or(HandshakeError::NoCertificate)?;
         let verified =
             self.verifier.verify_server_cert(own, others, &server_name(host)?, &[], UnixTime::now());
-        verified.map(|_| ()).map_err(|error| self.describe(&io::Error::other(error)))
+        verified.map(|_| ()).map_err(|error| self.classify(io::Error::other(error)))
     }
 
-    fn describe(&self, error: &io::Error) -> String {
+    fn classify(&self, error: io::Error) -> HandshakeError {
         use CertificateError::{BadSignature, NotValidForNameContext, UnknownIssuer};
-        let why = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidCertificate(NotValidForNameContext { .. })) => {
-                "the certificate is not valid for the host name, which its subjectAltName must list"
-                    .to_owned()
+                HandshakeError::WrongName
             }
-            Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => format!(
-                "the certificate has an unknown issuer; set {} to the issuer's certificate, or to the server's \
-                 if it is self-signed",
-                self.key
-            ),
-            Some(error @ rustls::Error::InvalidCertificate(_)) => crate::alert::reason(error),
-            _ => error.to_string(),
-        };
-        format!("TLS handshake failed: {why}")
+            Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+                HandshakeError::UnknownIssuer { key: self.key }
+            }
+            Some(error @ rustls::Error::InvalidCertificate(_)) => HandshakeError::Certificate(error.clone()),
+            _ => HandshakeError::Other(error),
+        }
     }
 }
 
-fn server_name(host: &str) -> Result<ServerName<'static>, &'static str> {
-    ServerName::try_from(host.to_owned()).map_err(|_| "invalid host name")
+fn server_name(host: &str) -> Result<ServerName<'static>, HandshakeError> {
+    ServerName::try_from(host.to_owned()).map_err(|_| HandshakeError::InvalidHost)
 }

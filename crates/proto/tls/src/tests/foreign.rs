@@ -104,7 +104,7 @@ fn expiry_does_not_hide_another_fault() {
         std::fs::write(&path, format!("{}{}{}", key.serialize_pem(), own.pem(), ca.pem())).unwrap();
         Files::bundle(path).load(NODE_NAME)
     };
-    let expired = trusting(&ours).unwrap().check_dates().unwrap_err();
+    let expired = trusting(&ours).unwrap().check_dates().unwrap_err().to_string();
     assert_eq!(expired, "the certificate chain expired at 2001-02-03 00:00:00 UTC");
     assert!(trusting(&theirs).unwrap_err().what.contains("not signed by a trusted CA"));
 }
