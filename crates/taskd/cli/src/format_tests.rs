@@ -283,7 +283,7 @@ impl web::Permits for Node {
 }
 
 impl web::Backend for Node {
-    fn check(&self, _: web::Check<'_>) -> Result<String, String> {
+    fn check(&self, _: web::Check<'_>) -> Result<String, web::CheckError> {
         Ok(String::new())
     }
 

@@ -24,6 +24,14 @@ pub struct File {
     pub text: String,
 }
 
+/// The errors in a configuration that consists of several files.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct FileErrors(
+    /// One message for each error, beginning with its file and line if it has them.
+    pub Vec<String>,
+);
+
 /// The combined text of several files.
 #[derive(Debug, Default)]
 pub struct Combined {
@@ -41,8 +49,8 @@ impl Combined {
     /// Combines the files in their order, and parses the result like [`parse`].
     ///
     /// # Errors
-    /// Returns one message for each error, beginning with its file and line.
-    pub fn parse(files: &[File], now_ms: u64) -> Result<(Self, ClusterConfig), Vec<String>> {
+    /// A file is invalid, two files define the same entry, or the files are too large together.
+    pub fn parse(files: &[File], now_ms: u64) -> Result<(Self, ClusterConfig), FileErrors> {
         let (mut combined, mut errors, mut splits) = (Self::default(), Vec::new(), Vec::new());
         for file in files {
             let table =
@@ -60,21 +68,22 @@ impl Combined {
         }
         if !errors.is_empty() {
             errors.truncate(ERRORS_MAX);
-            return Err(errors);
+            return Err(FileErrors(errors));
         }
         splits.iter().for_each(|(file, end)| combined.append(file, 0..*end));
         splits.iter().for_each(|(file, end)| combined.append(file, *end..file.text.len()));
         let bytes = combined.text.len();
         if bytes > TEXT_BYTES_MAX {
-            return Err(vec![format!(
+            return Err(FileErrors(vec![format!(
                 "the files have {bytes} bytes together; the limit is {TEXT_BYTES_MAX}"
-            )]);
+            )]));
         }
         let is_toml = DeTable::parse(&combined.text).is_ok();
         match parse(&combined.text, now_ms) {
             Ok(config) => Ok((combined, config)),
             Err(errors) => {
-                Err(errors.0.into_iter().map(|problem| combined.describe(problem, is_toml)).collect())
+                let messages = errors.0.into_iter().map(|problem| combined.describe(problem, is_toml));
+                Err(FileErrors(messages.collect()))
             }
         }
     }
@@ -161,7 +170,7 @@ fn root_keys_end(text: &str, root: &DeTable<'_>) -> usize {
 mod tests {
     use super::*;
 
-    fn combine(texts: &[&str]) -> Result<(Combined, ClusterConfig), Vec<String>> {
+    fn combine(texts: &[&str]) -> Result<(Combined, ClusterConfig), FileErrors> {
         let file =
             |(name, text): (char, &&str)| File { name: format!("{name}.toml"), text: (*text).to_owned() };
         Combined::parse(&('a'..).zip(texts).map(file).collect::<Vec<_>>(), 0)
@@ -200,7 +209,7 @@ mod tests {
                 "a.toml, line 2: another file also defines this table",
             ),
         ] {
-            let errors = combine(&[FIRST, second]).unwrap_err();
+            let errors = combine(&[FIRST, second]).unwrap_err().0;
             assert!(errors[0].starts_with(expected), "{errors:?}");
         }
         combine(&["[schedule.s]\ncron = '@daily'\njob = 'a'", FIRST]).unwrap();

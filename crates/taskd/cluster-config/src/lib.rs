@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 pub use config_store::TEXT_BYTES_MAX;
 pub use diff::diff;
-pub use files::{Combined, File};
+pub use files::{Combined, File, FileErrors};
 use proto::config::Workload;
 use proto::level;
 use proto::notify::Condition;

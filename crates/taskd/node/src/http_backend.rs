@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use proto::api::{Api, ApiClient};
 use tarpc::server::Serve;
 use tokio::sync::OnceCell;
-use web::{Backend, Calls, Check, Proxied, Session};
+use web::{Backend, Calls, Check, CheckError, Proxied, ProxyError, Session};
 
 use crate::api_server::ApiServer;
 use crate::encryption::Encryption;
@@ -62,7 +62,7 @@ impl HttpConnection {
 }
 
 impl Backend for HttpConnection {
-    fn check(&self, check: Check<'_>) -> Result<String, String> {
+    fn check(&self, check: Check<'_>) -> Result<String, CheckError> {
         let NodeParts { api, outage, .. } = &self.node;
         if matches!(check, Check::Ready) && outage.is_outage() {
             return Ok(format!(
@@ -85,7 +85,7 @@ impl Backend for HttpConnection {
         self.node.encryption.http_names()
     }
 
-    fn check_proxy(&self, proxied: Proxied, has_token: bool) -> BoxFuture<'_, Result<(), String>> {
+    fn check_proxy(&self, proxied: Proxied, has_token: bool) -> BoxFuture<'_, Result<(), ProxyError>> {
         let gate = &self.node.gate;
         let runs_proxy =
             move |user| async move { *self.runs_proxy.get_or_init(|| proxy::runs_proxy(user)).await };

@@ -10,12 +10,15 @@ use tarpc::ServerError;
 use tarpc::context::Context;
 use tarpc::server::Serve;
 
-use crate::proxy::Proxied;
+use crate::proxy::{Proxied, ProxyError};
+
+/// The reason why a health check fails. Each [`Backend`] has its own errors, and the server only displays them.
+pub type CheckError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The node's operations that the server needs for one connection.
 pub trait Backend: Send + Sync + 'static {
-    /// Runs a health check. Returns a one-line message, as `Ok` if the check passes.
-    fn check(&self, check: Check<'_>) -> Result<String, String>;
+    /// Runs a health check. Both the result and the error are displayed as one line.
+    fn check(&self, check: Check<'_>) -> Result<String, CheckError>;
 
     /// Returns the metrics in Prometheus' text format.
     fn metrics(&self) -> BoxFuture<'_, String>;
@@ -28,8 +31,8 @@ pub trait Backend: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Checks that a request does not obtain the access of a proxy that has forwarded it. The error is a message for the client.
-    fn check_proxy(&self, _proxied: Proxied, _has_token: bool) -> BoxFuture<'_, Result<(), String>> {
+    /// Checks that a request does not obtain the access of a proxy that has forwarded it.
+    fn check_proxy(&self, _proxied: Proxied, _has_token: bool) -> BoxFuture<'_, Result<(), ProxyError>> {
         Box::pin(async { Ok(()) })
     }
 

@@ -32,7 +32,7 @@ async fn answer(method: Method, Extension(site): Extension<Site>, check: Check<'
     }
     let (status, sentence) = match site.backend.check(check) {
         Ok(sentence) => (StatusCode::OK, sentence),
-        Err(sentence) => (StatusCode::SERVICE_UNAVAILABLE, sentence),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
     };
     (status, [(header::CACHE_CONTROL, "no-store")], format!("{sentence}\n")).into_response()
 }

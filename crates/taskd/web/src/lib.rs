@@ -55,7 +55,7 @@ mod sse;
 mod tests;
 mod visitor;
 
-pub use backend::{Answered, Backend, Calls, Check, Intent, Permits, Right, Session};
-pub use proxy::Proxied;
+pub use backend::{Answered, Backend, Calls, Check, CheckError, Intent, Permits, Right, Session};
+pub use proxy::{Proxied, ProxyError};
 pub use server::{Limits, Server};
 pub use slots::{Slot, Slots};

@@ -33,6 +33,23 @@ pub enum Proxied {
     Declared,
 }
 
+/// The reason why a request that may have come through a proxy is denied. The message is meant for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProxyError {
+    /// The proxy requires a token, but the node has no access rules.
+    #[error("the proxy requires a bearer token, but this node cannot verify tokens; set access.file")]
+    CannotVerify,
+    /// The request was forwarded and has no token.
+    #[error("a request through a proxy requires a bearer token; create one with taskd token new")]
+    Forwarded,
+    /// The request has no token, and its connection belongs to a user that runs a proxy.
+    #[error(
+        "the user that opened this connection runs a proxy, so its requests require a bearer token; create one \
+         with taskd token new"
+    )]
+    UserRunsProxy,
+}
+
 impl Proxied {
     pub(crate) fn of(Parts { headers, version, .. }: &Parts) -> Self {
         // Before version 1.29.7, nginx adds no header except this one, which is redundant in HTTP/1.0.

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio_util::task::TaskTracker;
 
-use crate::{Backend, Calls, Check, Intent, Limits, Permits, Right, Server, Session, Slot};
+use crate::{Backend, Calls, Check, CheckError, Intent, Limits, Permits, Right, Server, Session, Slot};
 
 const TASK: &str = "0123456789abcdef0123456789abcdef";
 
@@ -108,8 +108,8 @@ fn answer(request: &ApiRequest) -> ApiResponse {
 }
 
 impl Backend for Node {
-    fn check(&self, check: Check<'_>) -> Result<String, String> {
-        if check == Check::Leader { Err("n2 leads".to_owned()) } else { Ok("yes".to_owned()) }
+    fn check(&self, check: Check<'_>) -> Result<String, CheckError> {
+        if check == Check::Leader { Err("n2 leads".into()) } else { Ok("yes".to_owned()) }
     }
 
     fn metrics(&self) -> BoxFuture<'_, String> {

@@ -74,7 +74,7 @@ impl FromRequestParts<()> for Visitor {
         let (backend, token) = (&Site::of(parts)?.backend, token(&parts.headers));
         let proxied = Proxied::of(parts);
         let checked = backend.check_proxy(proxied, token.is_some()).await;
-        checked.map_err(|detail| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", detail))?;
+        checked.map_err(|error| Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", error.to_string()))?;
         let visitor = Self(backend.enter(token, proxied).await?);
         parts.extensions.insert(visitor.clone());
         Ok(visitor)

@@ -41,7 +41,7 @@ pub(super) fn read(directory: &Path) -> Result<(Combined, ClusterConfig), Failur
         return Err(usage(format!("{} contains no .toml files", directory.display())));
     }
     Combined::parse(&files, output::now_ms()).map_err(|errors| {
-        let lines: String = errors.iter().map(|error| format!("\n  {}", clean(error))).collect();
+        let lines: String = errors.0.iter().map(|error| format!("\n  {}", clean(error))).collect();
         usage(format!("{} is invalid:{lines}", directory.display()))
     })
 }

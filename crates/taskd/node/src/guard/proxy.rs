@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use access::{Caller, ProxyUser, Relay};
-use web::Proxied;
+use web::{Proxied, ProxyError};
 
 use super::gate::{Gate, Mode};
 
@@ -19,23 +19,15 @@ pub(crate) async fn check(
     proxied: Proxied,
     has_token: bool,
     is_from_proxy: impl Future<Output = bool>,
-) -> Result<(), String> {
+) -> Result<(), ProxyError> {
     let is_open = *gate.mode() == Mode::Open;
-    let message = match proxied {
-        Proxied::Declared if is_open => {
-            "the proxy requires a bearer token, but this node cannot verify tokens; set access.file"
-        }
-        _ if is_open || has_token => return Ok(()),
-        Proxied::Declared | Proxied::Likely => {
-            "a request through a proxy requires a bearer token; create one with taskd token new"
-        }
-        Proxied::Unknown if is_from_proxy.await => {
-            "the user that opened this connection runs a proxy, so its requests require a bearer token; create one \
-             with taskd token new"
-        }
-        Proxied::Unknown => return Ok(()),
-    };
-    Err(message.to_owned())
+    match proxied {
+        Proxied::Declared if is_open => Err(ProxyError::CannotVerify),
+        _ if is_open || has_token => Ok(()),
+        Proxied::Declared | Proxied::Likely => Err(ProxyError::Forwarded),
+        Proxied::Unknown if is_from_proxy.await => Err(ProxyError::UserRunsProxy),
+        Proxied::Unknown => Ok(()),
+    }
 }
 
 /// Returns true if all requests of a caller count as forwarded. `runs_proxy` resolves to the result of [`runs_proxy`].

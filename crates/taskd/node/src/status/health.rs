@@ -2,20 +2,20 @@
 
 use diagnosis::health::{is_live, is_ready, leads};
 use proto::vip::{LocalPhase, ServiceName};
-use web::Check;
+use web::{Check, CheckError};
 
 use super::Reporter;
 
 impl Reporter {
     /// Evaluates a health check, and returns a one-sentence result that is `Ok` if the check passes.
-    pub(crate) fn check(&self, check: Check<'_>) -> Result<String, String> {
+    pub(crate) fn check(&self, check: Check<'_>) -> Result<String, CheckError> {
         let input = self.input(&self.node_state.snapshot(), self.clock.now());
-        match check {
-            Check::Live => is_live(&input),
-            Check::Ready => is_ready(&input),
-            Check::Leader => leads(&input),
-            Check::Holds(service) => self.holds(service),
-        }
+        Ok(match check {
+            Check::Live => is_live(&input)?,
+            Check::Ready => is_ready(&input)?,
+            Check::Leader => leads(&input)?,
+            Check::Holds(service) => self.holds(service)?,
+        })
     }
 
     fn holds(&self, service: &str) -> Result<String, String> {
