@@ -168,7 +168,7 @@ impl Handle {
         match self.options().transport.promise(address, request).await {
             Ok(response) if response.node == *node => Ok(response),
             Ok(response) => Err(not_responding(node, &format!("{} responded at its address", response.node))),
-            Err(error) => Err(not_responding(node, &error)),
+            Err(error) => Err(not_responding(node, &error.to_string())),
         }
     }
 }

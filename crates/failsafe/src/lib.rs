@@ -38,6 +38,6 @@ mod store;
 mod verify;
 
 pub use handle::Handle;
-pub use options::{Observation, Options, RevisionDecoder, Session, Transport};
+pub use options::{Observation, Options, RevisionDecoder, Session, Transport, TransportError};
 pub use phase::{EDGES, Edge, Failsafe, MERMAID, Phase, PhaseId, Ready, Running, Stopped};
 pub use store::StoreError;

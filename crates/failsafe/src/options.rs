@@ -46,6 +46,9 @@ pub struct Options {
 /// Returns the revision in the znode of the cluster configuration, or `None` if the znode is corrupt.
 pub type RevisionDecoder = fn(Option<&Node>) -> Option<u64>;
 
+/// The reason why a request has no response. Each [`Transport`] has its own errors, and failsafe mode only displays them.
+pub type TransportError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Sends requests to other nodes.
 pub trait Transport: Debug + Send + Sync {
     /// Sends a request to the node at `address`. The caller drops the future at its timeout.
@@ -53,7 +56,7 @@ pub trait Transport: Debug + Send + Sync {
         &'a self,
         address: &'a str,
         request: PromiseRequest,
-    ) -> BoxFuture<'a, Result<PromiseResponse, String>>;
+    ) -> BoxFuture<'a, Result<PromiseResponse, TransportError>>;
 
     /// Reports that a request to `address` has had no response for so long that its connection may be stuck.
     fn timed_out(&self, address: &str);

@@ -191,15 +191,18 @@ async fn work(service: ServiceName, mut waiting: broadcast::Receiver<Run>, failu
             Err(RecvError::Closed) => return,
         };
         let env: Vec<_> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let ran = match account(user).await {
-            Ok(account) => program::run_hook(account.as_ref(), &argv, &env, &withheld, timeout).await,
-            Err(why) => program::Ran { result: Err(why), stuck: None },
+        let (result, stuck) = match account(user).await {
+            Ok(account) => {
+                let ran = program::run_hook(account.as_ref(), &argv, &env, &withheld, timeout).await;
+                (ran.result.map_err(|error| error.to_string()), ran.stuck)
+            }
+            Err(why) => (Err(why), None),
         };
-        if let Err(why) = ran.result {
+        if let Err(why) = result {
             let what = format!("{} {why}", shown(&argv));
             tell(&failures, Failure { service: service.clone(), what });
         }
-        if let Some(mut stuck) = ran.stuck {
+        if let Some(mut stuck) = stuck {
             stuck.gone().await;
         }
     }

@@ -10,7 +10,7 @@ use proto::Incarnation;
 use proto::failsafe::Peer;
 
 use super::*;
-use crate::options::{Options, Transport};
+use crate::options::{Options, Transport, TransportError};
 
 const FENCE: Duration = Duration::from_secs(30);
 
@@ -33,7 +33,7 @@ impl Transport for OtherNode {
         &'a self,
         address: &'a str,
         request: PromiseRequest,
-    ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
+    ) -> BoxFuture<'a, Result<PromiseResponse, TransportError>> {
         self.requests.lock().push(request.is_binding);
         let is_missing = self.has_n3.load(Ordering::Relaxed) && !request.asked.contains_key(&node("n3"));
         let missing = is_missing.then(|| (node("n3"), Peer { address: "n3".to_owned(), identity: 1 }));
@@ -44,7 +44,8 @@ impl Transport for OtherNode {
             answers: vec![Ok(proto::millis(FENCE)); request.subjects.len()],
         };
         let is_unreachable = self.is_unreachable.load(Ordering::Relaxed);
-        async move { if is_unreachable { Err("no route".to_owned()) } else { Ok(response) } }.boxed()
+        async move { if is_unreachable { Err(TransportError::from("no route")) } else { Ok(response) } }
+            .boxed()
     }
 
     fn timed_out(&self, _: &str) {}

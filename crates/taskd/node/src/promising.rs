@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::net::{Peers, forget_if_silent};
+use failsafe::TransportError;
 use futures::future::BoxFuture;
 use proto::Incarnation;
 use proto::failsafe::{FailsafeStatus, PromiseRequest, PromiseResponse};
@@ -49,10 +50,10 @@ impl failsafe::Transport for ToRoster {
         &'a self,
         address: &'a str,
         request: PromiseRequest,
-    ) -> BoxFuture<'a, Result<PromiseResponse, String>> {
+    ) -> BoxFuture<'a, Result<PromiseResponse, TransportError>> {
         Box::pin(async move {
-            let client = self.0.leader(address).await.map_err(|error| error.to_string())?;
-            client.promise(tarpc::context::current(), request).await.map_err(|error| error.to_string())
+            let client = self.0.leader(address).await?;
+            client.promise(tarpc::context::current(), request).await.map_err(TransportError::from)
         })
     }
 

@@ -36,11 +36,38 @@ const CHILDREN_LOOK: Duration = Duration::from_millis(5);
 /// to be running.
 const CHILDREN_LOOKS: u32 = 200;
 
+/// Reason why a program failed. The message is a clause whose subject is the program.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The program could not be started.
+    #[error("failed to start: {0}")]
+    Start(io::Error),
+    /// The program exited with a code other than 0, or was terminated by a signal.
+    #[error("{}{}", describe_status(*status), suffix(last_line.as_deref()))]
+    Failed {
+        /// The exit status.
+        status: ExitStatus,
+        /// The last line of the program's output.
+        last_line: Option<String>,
+    },
+    /// The program did not exit in time, and was killed.
+    #[error("timed out after {} ms and was killed{}", timeout.as_millis(), suffix(last_line.as_deref()))]
+    TimedOut {
+        /// The time that the program was allowed to run.
+        timeout: Duration,
+        /// The last line of the program's output.
+        last_line: Option<String>,
+    },
+    /// The exit status could not be read.
+    #[error("has an unknown exit status: {0}")]
+    Wait(io::Error),
+}
+
 /// Result of running a program.
 #[derive(Debug)]
 pub struct Ran {
-    /// Error if the program failed: a clause that includes the last line of its output.
-    pub result: Result<(), String>,
+    /// `Ok` if the program exited with code 0.
+    pub result: Result<(), RunError>,
     /// The program's process group, if it was killed but may not be gone yet. Wait for it before the next run.
     pub stuck: Option<Group>,
 }
@@ -117,7 +144,7 @@ pub async fn run_hook(
 async fn supervise(started: io::Result<(Group, pipe::Receiver)>, within: Duration) -> Ran {
     let (mut group, mut output) = match started {
         Ok(started) => started,
-        Err(error) => return Ran { result: Err(format!("failed to start: {error}")), stuck: None },
+        Err(error) => return Ran { result: Err(RunError::Start(error)), stuck: None },
     };
     let mut tail = Tail::default();
     let ended = time::timeout(within, read_until_end(&mut group, &mut output, &mut tail)).await;
@@ -125,8 +152,7 @@ async fn supervise(started: io::Result<(Group, pipe::Receiver)>, within: Duratio
         return Ran { result: outcome(status, &tail), stuck: None };
     }
     group.kill();
-    let said = tail.last_line().map(|line| format!(": {line}")).unwrap_or_default();
-    let result = Err(format!("timed out after {} ms and was killed{said}", within.as_millis()));
+    let result = Err(RunError::TimedOut { timeout: within, last_line: tail.last_line() });
     Ran { result, stuck: Some(group) }
 }
 
@@ -226,16 +252,23 @@ fn read(output: &pipe::Receiver, buffer: &mut [u8], tail: &mut Tail) -> bool {
     }
 }
 
-fn outcome(status: io::Result<ExitStatus>, tail: &Tail) -> Result<(), String> {
-    let said = || tail.last_line().map(|line| format!(": {line}")).unwrap_or_default();
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => match status.code() {
-            Some(code) => Err(format!("exited with code {code}{}", said())),
-            None => Err(format!("terminated with {status}{}", said())),
-        },
-        Err(error) => Err(format!("has an unknown exit status: {error}")),
+fn outcome(status: io::Result<ExitStatus>, tail: &Tail) -> Result<(), RunError> {
+    match status.map_err(RunError::Wait)? {
+        status if status.success() => Ok(()),
+        status => Err(RunError::Failed { status, last_line: tail.last_line() }),
     }
+}
+
+fn describe_status(status: ExitStatus) -> String {
+    match status.code() {
+        Some(code) => format!("exited with code {code}"),
+        None => format!("terminated with {status}"),
+    }
+}
+
+/// Formats the last line of a program's output for the end of a message.
+fn suffix(last_line: Option<&str>) -> String {
+    last_line.map(|line| format!(": {line}")).unwrap_or_default()
 }
 
 /// Process group of a program. Dropping it kills the group, except for children that moved to another one.
@@ -323,13 +356,13 @@ mod tests {
         for (script, expected) in rows {
             let ran = shell(script, long).await;
             assert_eq!(
-                ran.result.as_ref().map_err(String::as_str),
-                expected.as_ref().map(|()| &()).map_err(|why| *why),
+                ran.result.map_err(|error| error.to_string()),
+                expected.map_err(str::to_owned),
                 "{script}"
             );
         }
         let ran = run(&["/nonexistent".to_owned()], &[], long).await;
-        assert!(ran.result.unwrap_err().starts_with("failed to start"));
+        assert!(ran.result.unwrap_err().to_string().starts_with("failed to start"));
     }
 
     #[tokio::test]
@@ -342,7 +375,7 @@ mod tests {
         let argv = ["sh", "-c", script].map(str::to_owned);
         let ran = run_as(Some(&account), &argv, &[], &[], Duration::from_secs(30)).await;
         let expected = format!("exited with code 1: nobody 1 nobody nobody {}", account.0.dir.display());
-        assert_eq!(ran.result, Err(expected));
+        assert_eq!(ran.result.unwrap_err().to_string(), expected);
         let error = Account::find("no-such-user").unwrap_err();
         assert_eq!(error.to_string(), "no such user");
     }
@@ -354,9 +387,10 @@ mod tests {
         let argv = ["sh", "-c", "grep THP_enabled /proc/self/status; exit 1"].map(str::to_owned);
         let within = Duration::from_secs(30);
         set_thp_disable(false).unwrap();
-        let default = run(&argv, &[], within).await.result;
+        let default = run(&argv, &[], within).await.result.map_err(|error| error.to_string());
         set_thp_disable(true).unwrap();
-        assert_eq!(run_hook(None, &argv, &[], &[], within).await.result, default);
+        let hook = run_hook(None, &argv, &[], &[], within).await.result.map_err(|error| error.to_string());
+        assert_eq!(hook, default);
         assert!(get_thp_disable().unwrap(), "the daemon's setting is restored");
     }
 
@@ -367,7 +401,7 @@ mod tests {
         let script =
             format!("sleep 1000 & echo $! > {0}.tmp; mv {0}.tmp {0}; echo waiting; wait", file.display());
         let mut ran = shell(&script, Duration::from_millis(1500)).await;
-        assert_eq!(ran.result.unwrap_err(), "timed out after 1500 ms and was killed: waiting");
+        assert_eq!(ran.result.unwrap_err().to_string(), "timed out after 1500 ms and was killed: waiting");
         ran.stuck.take().unwrap().gone().await;
         let child = std::fs::read_to_string(file).unwrap();
         let stat = format!("/proc/{}/stat", child.trim());
@@ -381,7 +415,7 @@ mod tests {
     #[tokio::test]
     async fn a_withheld_variable_is_not_inherited() {
         let (argv, within) = (["/usr/bin/printenv", "PATH"].map(str::to_owned), Duration::from_secs(30));
-        assert_eq!(run(&argv, &[], within).await.result, Ok(()));
+        run(&argv, &[], within).await.result.unwrap();
         assert!(run_as(None, &argv, &[], &argv[1..], within).await.result.is_err());
     }
 }

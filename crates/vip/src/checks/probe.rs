@@ -81,7 +81,7 @@ impl CheckRunner {
                 let env = [("TASKD_VIP_SERVICE", self.service.as_str())];
                 let ran = program::run_as(account.as_ref(), argv, &env, &self.withheld, self.timeout).await;
                 self.busy = ran.stuck.map(Busy::Program);
-                ran.result
+                ran.result.map_err(|error| error.to_string())
             }
             Probe::Process(name) => {
                 let name = name.clone();
