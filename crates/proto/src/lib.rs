@@ -24,6 +24,7 @@ pub mod filter;
 pub mod finding;
 pub mod gate;
 pub mod hello;
+pub mod hint;
 pub mod history;
 pub mod hook;
 pub mod ids;

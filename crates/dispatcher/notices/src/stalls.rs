@@ -40,7 +40,7 @@ impl Step<'_> {
         let Some(&task) = self.waiting.first() else {
             return format!("the run has been unable to create its next step for {waited}");
         };
-        let (why, _) = engine.why_unassigned(now, &task.spec, Some(task));
+        let why = engine.why_unassigned(now, &task.spec, Some(task)).reason;
         format!("the run has been stalled at {} for {waited}: {why}", step_names(&self.waiting))
     }
 }

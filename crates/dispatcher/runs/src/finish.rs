@@ -164,7 +164,7 @@ pub(crate) fn step_failure(task: &Task) -> String {
             task.first_outcome()
         )
     } else {
-        why_finished(task).0
+        why_finished(task).reason
     }
 }
 

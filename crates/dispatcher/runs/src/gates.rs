@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::gate::{Received, Signal, SignalReceipt, accepts_approval};
+use proto::hint::Hint;
 use proto::progress::Progress;
 use proto::{TaskId, level};
-use task_engine::{Control, Engine, Now, Reason, invalid, span};
+use task_engine::{Control, Engine, Explanation, Now, invalid, span};
 use task_store::Task;
 
 use crate::workflows::{is_replaced, signal_without_gate};
@@ -128,20 +129,19 @@ pub(crate) fn not_waiting(run: &Task, signal: &Signal) -> ApiError {
 }
 
 /// Explains what an open gate waits for. Returns `None` for other tasks.
-pub fn why_gate(now: Now, task: &Task) -> Option<Reason> {
+pub fn why_gate(now: Now, task: &Task) -> Option<Explanation> {
     let gate = task.gate()?;
     let left = gate.wait_ms.map(|ms| {
         span(Duration::from_millis(ms.saturating_sub(now.wall_ms.saturating_sub(task.submitted_ms))))
     });
-    let Some(name) = &gate.signal else { return Some((format!("sleeping for another {}", left?), None)) };
+    let Some(name) = &gate.signal else {
+        return Some(Explanation::without_hint(format!("sleeping for another {}", left?)));
+    };
     let from = if gate.excludes_owner { " from a caller other than the run's owner" } else { "" };
     let timeout = left.map(|left| format!(", which times out in {left}")).unwrap_or_default();
     // The name of a workflow's signal is not safe in a shell command.
-    let argument = if jobs::is_step_name(name) { name } else { "NAME" };
-    Some((
-        format!("waiting for signal {name}{from}{timeout}"),
-        Some(format!("taskd task signal {} {argument}", task.id())),
-    ))
+    let hint = Hint::Signal { gate: task.id(), name: jobs::is_step_name(name).then(|| name.clone()) };
+    Some(Explanation::new(format!("waiting for signal {name}{from}{timeout}"), hint))
 }
 
 /// Adds the first signal that a run waits for to its progress, so that approvers find the run in lists.

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 
 use jobs::StepId;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::hint::Hint;
 use proto::job::{
     Job, JobList, JobName, JobStep, JobView, RunQuery, RunView, StepOutline, StepState, StepTask, StepView,
 };
 use proto::schedule::ScheduleName;
 use proto::task::TaskState;
-use task_engine::{Engine, Now, Reason};
+use task_engine::{Engine, Explanation, Now};
 use task_store::Task;
 use text::excerpt;
 
@@ -110,7 +111,7 @@ impl Runs {
         now: Now,
         task: &Task,
         why_step: impl FnOnce(&Task) -> String,
-    ) -> Reason {
+    ) -> Explanation {
         let Some(active) = self.active.get(&task.id()) else {
             let why = workflows::why(&self.workflows, engine, now, task, why_step);
             return why.unwrap_or_else(|| engine.why_run_waits(now, task));
@@ -119,11 +120,10 @@ impl Runs {
         let needs_signal = |step: &Task| step.gate().is_some_and(|gate| gate.signal.is_some());
         let Some(step) = open().min_by_key(|step| (!needs_signal(step), step.order())) else {
             return match &active.obstacle {
-                Some((obstacle, _)) => (
-                    format!("cannot create the next step: {obstacle}"),
-                    Some("taskd cluster status".to_owned()),
-                ),
-                None => ("the run is about to continue".to_owned(), None),
+                Some((obstacle, _)) => {
+                    Explanation::new(format!("cannot create the next step: {obstacle}"), Hint::ClusterStatus)
+                }
+                None => Explanation::without_hint("the run is about to continue"),
             };
         };
         let name = step.spec.name.as_deref().unwrap_or_default();
@@ -143,8 +143,8 @@ impl Runs {
         let setup = step.step_of().and_then(|of| of.undoes.as_ref());
         let name =
             setup.map_or_else(|| name.to_owned(), |setup| format!("{name}, which undoes step {setup}"));
-        let hint = why_gate(now, step).and_then(|(_, hint)| hint);
-        (format!("{lead}; {name}: {why}"), hint.or_else(|| Some(format!("taskd job status {}", task.id()))))
+        let hint = why_gate(now, step).and_then(|gate| gate.hint).unwrap_or(Hint::JobStatus(task.id()));
+        Explanation::new(format!("{lead}; {name}: {why}"), hint)
     }
 }
 

@@ -30,7 +30,7 @@ impl Schedules {
                     "if the requirements are wrong, correct the job and run taskd task cancel {}",
                     of.run
                 );
-                (format!("step {}: {reason}", of.step), format!("{hint}; {change}"))
+                (format!("step {}: {reason}", of.step), format!("{}; {change}", bounded(hint.to_string())))
             }
             (StallCause::NoNode, run) => {
                 let spec = run.map_or_else(|| run_spec(schedule), |run| run.spec.clone());
@@ -39,7 +39,7 @@ impl Schedules {
                     "if the requirements are wrong, replace the schedule and cancel its queued runs with taskd task cancel \
                      --schedule {name} --state queued"
                 );
-                (reason, format!("{hint}; {change}"))
+                (reason, format!("{}; {change}", bounded(hint.to_string())))
             }
             (StallCause::Hung, Some(run)) => {
                 let minutes =

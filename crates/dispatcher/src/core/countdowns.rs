@@ -6,9 +6,10 @@ use attempts::{Open, Sent, attempt_id};
 use clock::Instant;
 use promises::Blocked;
 use proto::AttemptId;
+use proto::hint::Hint;
 use proto::status::FenceStatus;
 use proto::task::{LostPolicy, TaskState};
-use task_engine::{Now, Reason, span};
+use task_engine::{Explanation, Now, span};
 use task_store::{Task, unique_key};
 
 use super::Core;
@@ -95,7 +96,7 @@ impl Core {
     }
 
     /// Explains that the node or worker of a task's attempt is silent.
-    pub(super) fn why_lost(&self, now: Now, task: &Task, open: &Open) -> Reason {
+    pub(super) fn why_lost(&self, now: Now, task: &Task, open: &Open) -> Explanation {
         let (node, number) = (&open.node, task.attempt_count);
         let (holder, right) = if open.is_on_worker { ("worker", "lease") } else { ("node", "fence") };
         let (until, awaited) = self.countdown(now, attempt_id(task.id(), number), open);
@@ -121,34 +122,29 @@ impl Core {
             }
         };
         if self.engine.is_stranded(now, open) {
-            return (
+            return Explanation::new(
                 format!(
                     "node {node} no longer has a record of attempt {number}; the task will be {then} {when}"
                 ),
-                Some(format!("if the attempt's processes have exited, run taskd node release {node}")),
+                Hint::ReleaseNode(node.clone()),
             );
         }
         let reason = format!(
             "{holder} {node}, which was running attempt {number}, is not responding; the task will be {then} {when}"
         );
         if open.is_on_worker {
-            return (
-                reason,
-                Some(format!("if the worker's machine is powered off, run taskd node release {node}")),
-            );
+            return Explanation::new(reason, Hint::ReleaseWorker(node.clone()));
         }
-        let advice = if !task.spec.rules().limits.is_empty() || unique_key(&task.spec).is_some() {
-            "; the task's locks are released only after the attempt has terminated"
+        let hint = if !task.spec.rules().limits.is_empty() || unique_key(&task.spec).is_some() {
+            Hint::RestoreNodeWithLocks(node.clone())
         } else if awaited == Awaited::Fence {
-            ", or use --on-lost requeue-now for tasks that can safely run twice"
+            Hint::RestoreNodeOrRequeue(node.clone())
         } else {
-            ""
+            Hint::RestoreNode(node.clone())
         };
-        (
+        Explanation::new(
             format!("{reason}, or earlier if the node confirms that the attempt has terminated"),
-            Some(format!(
-                "restore node {node}{advice}; if the node is powered off, run taskd node release {node}"
-            )),
+            hint,
         )
     }
 }

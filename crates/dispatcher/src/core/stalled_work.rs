@@ -7,7 +7,7 @@ use placement::{ClassId, Need};
 use proto::TaskId;
 use proto::finding::{StalledWork, finding};
 use schedules::{GRACE, SCAN_PAUSE};
-use task_engine::Now;
+use task_engine::{Now, bounded};
 
 use super::Core;
 
@@ -92,8 +92,8 @@ impl Core {
         let example = example
             .filter(|task| self.engine.fleet().available(&Need::of(&task.spec), now.at).next().is_none());
         work.first_task = example.map(|task| {
-            let (reason, remedy) = self.engine.why_no_node(now, &task.spec);
-            finding(format!("task {}: {reason}", task.id()), Some(remedy), None)
+            let (reason, hint) = self.engine.why_no_node(now, &task.spec);
+            finding(format!("task {}: {reason}", task.id()), Some(bounded(hint.to_string())), None)
         });
         work.lost_results = self.engine.lost_results();
         work.worker_problems = self.engine.worker_problems();

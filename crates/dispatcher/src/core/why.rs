@@ -6,9 +6,10 @@ use attempts::{Open, Sent, attempt_id};
 use clock::Instant;
 use proto::TaskId;
 use proto::api::Why;
+use proto::hint::Hint;
 use proto::schedule::Origin;
 use proto::task::TaskState;
-use task_engine::{Now, Reason, attribution, last_end, leftovers_clause, why_finished};
+use task_engine::{Explanation, Now, attribution, last_end, leftovers_clause, why_finished};
 use task_store::{Task, hook_key, hook_of, hook_task};
 use text::seconds;
 
@@ -17,7 +18,7 @@ use super::Core;
 impl Core {
     /// Explains why a task is in its current state. `suspended` is true if this node currently does not hold the leader's lease.
     pub(crate) fn why(&self, now: Now, task: &Task, suspended: bool) -> Why {
-        let (mut reason, mut remedy) = match task.state() {
+        let Explanation { mut reason, mut hint } = match task.state() {
             TaskState::Scheduled => self.why_scheduled(now, task),
             TaskState::Blocked => runs::why_gate(now, task).unwrap_or_else(|| self.why_blocked(task)),
             TaskState::Queued
@@ -36,11 +37,10 @@ impl Core {
             }
             TaskState::Queued | TaskState::Retrying => match self.engine.waiting().delayed_until(task.id()) {
                 Some(until) => self.why_delayed(now, task, until),
-                None if suspended => (
+                None if suspended => Explanation::new(
                     "the leader has lost contact with the coordination service and will not start \
-                     tasks until it reconnects"
-                        .to_owned(),
-                    Some("taskd cluster status".to_owned()),
+                     tasks until it reconnects",
+                    Hint::ClusterStatus,
                 ),
                 None => self
                     .why_pinned(now, task)
@@ -57,32 +57,32 @@ impl Core {
         if dependents > 0 && cause.is_none() {
             let tasks = if dependents == 1 { "task was" } else { "tasks were" };
             reason.push_str(&format!("; {dependents} dependent {tasks} cancelled as a result"));
-            if task.state().is_final() || remedy.is_none() {
-                remedy = Some(format!("taskd task retry --with-dependents {}", task.id()));
+            if task.state().is_final() || hint.is_none() {
+                hint = Some(Hint::RetryWithDependents(task.id()));
             }
         }
         if task.can_be_retried() && cause.is_none() && self.engine.unmet_dependency(task).is_some() {
             // A retry would be rejected.
-            remedy = None;
+            hint = None;
         }
         // A plain retry does not help if the reason recommends an option.
-        let is_plain_retry = |hint: &str| hint.starts_with("taskd task retry ") && !hint.contains("--");
-        remedy.take_if(|hint| is_plain_retry(hint) && reason.contains("; use taskd job resume --"));
+        hint.take_if(|hint| matches!(hint, Hint::Retry(_)) && reason.contains("; use taskd job resume --"));
+        let remedy = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy, cause, cancelled_dependents }
     }
 
-    fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Reason {
+    fn why_delayed(&self, now: Now, task: &Task, until: Instant) -> Explanation {
         let end = last_end(task);
         let after = if task.failed > 0 { format!(" ({} failed so far)", task.failed) } else { String::new() };
         let left = seconds(until.since(now.at));
-        (
+        Explanation::new(
             format!("waiting at least {left} before the next attempt; last result: {end}{after}"),
-            Some(format!("taskd task cancel {} && taskd task retry {}", task.id(), task.id())),
+            Hint::RunNow(task.id()),
         )
     }
 
-    fn why_scheduled(&self, now: Now, task: &Task) -> Reason {
+    fn why_scheduled(&self, now: Now, task: &Task) -> Explanation {
         let left = self
             .engine
             .waiting()
@@ -93,47 +93,46 @@ impl Core {
             Some(_) => "; it is debounced, so another submission with its unique key may restart the delay",
             None => "",
         };
-        (
+        Explanation::new(
             format!("the task will start in {} at the earliest{debounced}", seconds(left)),
-            Some(format!("taskd task cancel {0} && taskd task retry {0}", task.id())),
+            Hint::RunNow(task.id()),
         )
     }
 
-    fn why_blocked(&self, task: &Task) -> Reason {
+    fn why_blocked(&self, task: &Task) -> Explanation {
         let Some(first) = task.waits_for.first() else {
-            return ("the task's dependencies have just finished".to_owned(), None);
+            return Explanation::without_hint("the task's dependencies have just finished");
         };
         let state = self.db().get(first.task).map_or("purged", |task| task.state().as_str());
         let more = match task.waits_for.len() - 1 {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        (
+        Explanation::new(
             format!("waiting until task {} {} (currently {state}){more}", first.task, first.on),
-            Some(format!("taskd task why {}", first.task)),
+            Hint::Explain(first.task),
         )
     }
 
     /// Explains a task's final state. If the task never started because another task failed, the explanation names the root
     /// cause, which is the task to retry.
-    fn why_final(&self, task: &Task) -> Reason {
+    fn why_final(&self, task: &Task) -> Explanation {
         let Some(cause) = self.engine.root_cause(task) else { return why_finished(task) };
-        let (mut reason, _) = why_finished(task);
+        let mut reason = why_finished(task).reason;
         if !reason.contains(&cause.id().to_string()) {
             reason.push_str(&format!("; the root cause is task {}", cause.id()));
         }
         if let Some(name) = &cause.spec.name {
             reason.push_str(&format!(" ({name})"));
         }
-        let (why, _) = why_finished(cause);
-        reason.push_str(&format!(": {why}"));
-        (reason, Some(format!("taskd task retry --with-dependents {}", cause.id())))
+        reason.push_str(&format!(": {}", why_finished(cause).reason));
+        Explanation::new(reason, Hint::RetryWithDependents(cause.id()))
     }
 
-    fn why_open(&self, now: Now, task: &Task) -> Reason {
+    fn why_open(&self, now: Now, task: &Task) -> Explanation {
         let attempt = attempt_id(task.id(), task.attempt_count);
         let Some(open) = self.engine.attempts().get(attempt) else {
-            return ("the attempt has just finished".to_owned(), None);
+            return Explanation::without_hint("the attempt has just finished");
         };
         if open.is_on_worker {
             return self.why_on_worker(now, task, open);
@@ -155,56 +154,42 @@ impl Core {
         if cancelling {
             let since = task.attempt(number).map_or(0, |kept| now.wall_ms.saturating_sub(kept.assigned_ms));
             let since = seconds(Duration::from_millis(since));
-            return (
-                format!(
-                    "cancellation requested; waiting for node {node} to confirm that attempt {number} \
-                     (assigned {since} ago) has terminated"
-                ),
-                None,
-            );
+            return Explanation::without_hint(format!(
+                "cancellation requested; waiting for node {node} to confirm that attempt {number} \
+                 (assigned {since} ago) has terminated"
+            ));
         }
-        let stop = Some(format!("taskd task cancel {}", task.id()));
-        match open.sent {
-            Sent::Unsent | Sent::InFlight => (format!("attempt {number} is being sent to node {node}"), stop),
-            Sent::Unsure => (format!("checking whether node {node} received attempt {number}"), stop),
-            Sent::Accepted => match self.drain_of(now, open).filter(|_| !task.ignores_drain()) {
-                Some((words, remedy)) => {
-                    (format!("attempt {number} is running on node {node}{words}"), Some(remedy))
-                }
-                None => (format!("attempt {number} is running on node {node}"), stop),
-            },
+        let reason = match open.sent {
+            Sent::Unsent | Sent::InFlight => format!("attempt {number} is being sent to node {node}"),
+            Sent::Unsure => format!("checking whether node {node} received attempt {number}"),
+            Sent::Accepted => format!("attempt {number} is running on node {node}"),
+        };
+        match self.drain_clause(now, open).filter(|_| open.sent == Sent::Accepted && !task.ignores_drain()) {
+            Some(clause) => Explanation::new(reason + &clause, Hint::Undrain(node.clone())),
+            None => Explanation::new(reason, Hint::Cancel(task.id())),
         }
     }
 
     /// Explains that the attempt has processes that its node has no permission to terminate. `there` is true if the node responds.
-    fn why_left(&self, now: Now, task: &Task, open: &Open, left: &str, there: bool) -> Reason {
+    fn why_left(&self, now: Now, task: &Task, open: &Open, left: &str, there: bool) -> Explanation {
         let (node, number) = (&open.node, task.attempt_count);
         let why = format!(
             "taskd on node {node} is not permitted to terminate all processes of attempt {number}: \
              {left}. The attempt counts as running until they exit"
         );
-        let remedy = format!("kill the processes on {node} as root with kill -9");
         if there {
-            return (why, Some(remedy));
+            return Explanation::new(why, Hint::KillProcesses(node.clone()));
         }
         if !self.engine.is_over(now, open) {
-            return (
-                why,
-                Some(format!("{remedy}; if the node is powered off, run taskd node release {node}")),
-            );
+            return Explanation::new(why, Hint::KillProcessesOrRelease(node.clone()));
         }
-        let again = format!(
-            "{remedy}, then start taskd on that node; if the node is powered off, run taskd node \
-             release {node}; to abandon only this task, run taskd task cancel {}",
-            task.id()
-        );
-        let twice = if task.state() == TaskState::Cancelling { "" } else { " twice" };
-        (format!("{why}; the node is no longer responding"), Some(again + twice))
+        let is_cancelling = task.state() == TaskState::Cancelling;
+        let hint = Hint::KillProcessesOrAbandon { node: node.clone(), task: task.id(), is_cancelling };
+        Explanation::new(format!("{why}; the node is no longer responding"), hint)
     }
 
-    /// Explains the effect of a drain on an attempt. Returns the end of a sentence and the command that removes the drain, or
-    /// `None` if the node is not drained.
-    fn drain_of(&self, now: Now, open: &Open) -> Option<(String, String)> {
+    /// Returns a trailing clause about the effect of a drain on an attempt, or `None` if the node is not drained.
+    fn drain_clause(&self, now: Now, open: &Open) -> Option<String> {
         let drain = self.db().settings().drain(&open.node)?;
         let node = &open.node;
         let then = match drain.deadline_ms {
@@ -217,24 +202,26 @@ impl Core {
                 format!("the attempt will be terminated and rescheduled in {left:.1} s")
             }
         };
-        let words = format!("; {node} was drained {}: {then}", attribution(now, &drain.said));
-        Some((words, format!("taskd node undrain {node}")))
+        Some(format!("; {node} was drained {}: {then}", attribution(now, &drain.said)))
     }
 
     /// Explains that a task waits for its unavailable node.
-    fn why_pinned(&self, now: Now, task: &Task) -> Option<Reason> {
+    fn why_pinned(&self, now: Now, task: &Task) -> Option<Explanation> {
         let (reason, _) = self.engine.unavailability(now, task)?;
-        Some((
+        Some(Explanation::new(
             format!("{reason}; the task will fail unless that changes soon"),
-            Some("taskd node list".to_owned()),
+            Hint::ListNodes,
         ))
     }
 
     /// Explains that a kind is paused. Returns `None` if it is not.
-    fn why_kind_paused(&self, now: Now, kind: &str) -> Option<Reason> {
+    fn why_kind_paused(&self, now: Now, kind: &str) -> Option<Explanation> {
         let said = self.db().settings().kind_pause(kind)?;
         let details = if said.at_ms == 0 { String::new() } else { format!(" {}", attribution(now, &said)) };
-        Some((format!("the kind {kind:?} was paused{details}"), Some(format!("taskd kind resume {kind}"))))
+        Some(Explanation::new(
+            format!("the kind {kind:?} was paused{details}"),
+            Hint::ResumeKind(kind.to_owned()),
+        ))
     }
 
     /// Returns a trailing clause that names the schedule and the tick that created a task, or an empty string if there are none.

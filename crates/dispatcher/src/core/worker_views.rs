@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use attempts::{Open, Sent, Worker, millis};
 use placement::Runner;
 use proto::NodeId;
+use proto::hint::Hint;
 use proto::task::TaskState;
 use proto::worker::{KindView, RelayView, WorkerList, WorkerState, WorkerView};
-use task_engine::{Now, Reason};
+use task_engine::{Explanation, Now};
 use task_store::Task;
 
 use super::Core;
@@ -82,20 +83,19 @@ impl Core {
     }
 
     /// Explains the state of an attempt on a worker.
-    pub(super) fn why_on_worker(&self, now: Now, task: &Task, open: &Open) -> Reason {
+    pub(super) fn why_on_worker(&self, now: Now, task: &Task, open: &Open) -> Explanation {
         let (worker, number) = (&open.node, task.attempt_count);
         let is_silent = |it: &Worker| now.at.since(it.seen) > self.engine.worker_silence_max();
         if self.engine.sessions().get(worker).is_none_or(is_silent) {
             return self.why_lost(now, task, open);
         }
         if task.state() == TaskState::Cancelling {
-            return (
-                format!("cancellation requested; waiting for worker {worker} to stop attempt {number}"),
-                None,
-            );
+            return Explanation::without_hint(format!(
+                "cancellation requested; waiting for worker {worker} to stop attempt {number}"
+            ));
         }
         let verb = if open.sent == Sent::Accepted { "is running on" } else { "was sent to" };
-        (format!("attempt {number} {verb} worker {worker}"), Some(format!("taskd task cancel {}", task.id())))
+        Explanation::new(format!("attempt {number} {verb} worker {worker}"), Hint::Cancel(task.id()))
     }
 }
 

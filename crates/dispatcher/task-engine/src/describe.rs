@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use placement::Now;
+use proto::hint::Hint;
 use proto::operate::Said;
 use proto::task::{AttemptEnd, ExecPayload, TaskState};
 use task_store::Task;
@@ -14,56 +15,73 @@ const NAME_BYTES_MAX: usize = 80;
 /// Upper bound on the length of a cause, in bytes, because it can quote a task's requirements.
 const TEXT_BYTES_MAX: usize = 500;
 
-/// An explanation, and optionally a command or hint that resolves it.
-pub type Reason = (String, Option<String>);
+/// The reason for a task's state, and the action that would change it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    /// A sentence without its final period.
+    pub reason: String,
+    /// `None` if no action is needed or possible.
+    pub hint: Option<Hint>,
+}
 
-/// Explains a task's final state. The second string is the command that retries the task, if it did not succeed.
-pub fn why_finished(task: &Task) -> (String, Option<String>) {
-    let end = last_end(task);
-    let retry = Some(format!("taskd task retry {}", task.step_of().map_or(task.id(), |step| step.run)));
-    let retry = retry.filter(|_| task.retry_refusal().is_none());
-    if let Some(note) = &task.note {
-        return (
-            note.to_string(),
-            retry.filter(|_| task.state() != TaskState::Succeeded || task.has_lost_result()),
-        );
+impl Explanation {
+    /// Creates an explanation with a hint.
+    pub fn new(reason: impl Into<String>, hint: Hint) -> Self {
+        Self { reason: reason.into(), hint: Some(hint) }
     }
+
+    /// Creates an explanation of a state that needs or allows no action.
+    pub fn without_hint(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), hint: None }
+    }
+}
+
+/// Explains a task's final state. The hint is a retry, if the task did not succeed or its result was lost.
+pub fn why_finished(task: &Task) -> Explanation {
+    let needs_retry = task.state() != TaskState::Succeeded || task.has_lost_result();
+    let retry = Hint::Retry(task.step_of().map_or(task.id(), |step| step.run));
+    Explanation {
+        reason: final_reason(task),
+        hint: (needs_retry && task.retry_refusal().is_none()).then_some(retry),
+    }
+}
+
+fn final_reason(task: &Task) -> String {
+    if let Some(note) = &task.note {
+        return note.to_string();
+    }
+    let end = last_end(task);
     match task.state() {
         TaskState::Succeeded if task.has_lost_result() => {
-            ("the task succeeded, but the task log had no room for its result".to_owned(), retry)
+            "the task succeeded, but the task log had no room for its result".to_owned()
         }
         TaskState::Succeeded if let Some(gate) = task.gate() => {
             let by = gate.received.as_ref().and_then(|it| it.by.as_ref()).map(|by| format!(" from {by}"));
             let signal = |name| format!("signal {name} arrived{}", by.unwrap_or_default());
-            (gate.signal.as_ref().map_or_else(|| "the sleep has ended".to_owned(), signal), None)
+            gate.signal.as_ref().map_or_else(|| "the sleep has ended".to_owned(), signal)
         }
-        TaskState::Succeeded if task.spec.rules().workflow => ("the workflow succeeded".to_owned(), None),
-        TaskState::Succeeded if task.run.is_some() => ("the run succeeded".to_owned(), None),
-        TaskState::Succeeded => (format!("attempt {} succeeded", task.attempt_count), None),
-        TaskState::Cancelled => ("the task was cancelled and is not running".to_owned(), retry),
-        TaskState::Dead => (
-            format!(
-                "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
-                task.failed, task.lost
-            ),
-            retry,
+        TaskState::Succeeded if task.spec.rules().workflow => "the workflow succeeded".to_owned(),
+        TaskState::Succeeded if task.run.is_some() => "the run succeeded".to_owned(),
+        TaskState::Succeeded => format!("attempt {} succeeded", task.attempt_count),
+        TaskState::Cancelled => "the task was cancelled and is not running".to_owned(),
+        TaskState::Dead => format!(
+            "the task exhausted its attempts ({} failed, {} lost); last result: {end}",
+            task.failed, task.lost
         ),
         TaskState::Lost => {
             let what = if task.is_for_worker() { "attempt" } else { "node" };
-            (format!("the task's {what} was lost, and its on-lost policy is fail ({end})"), retry)
+            format!("the task's {what} was lost, and its on-lost policy is fail ({end})")
         }
         TaskState::TimedOut => {
             let end = task.attempts.last().and_then(|attempt| attempt.end.as_ref());
             let timeout = if matches!(end, Some(AttemptEnd::NoProgress { .. })) { "progress" } else { "run" };
-            (format!("the last attempt exceeded the {timeout} timeout"), retry)
+            format!("the last attempt exceeded the {timeout} timeout")
         }
-        _ if task.spec.retries.max > 0 => {
-            (format!("the attempt failed with a non-retryable error ({end})"), retry)
-        }
+        _ if task.spec.retries.max > 0 => format!("the attempt failed with a non-retryable error ({end})"),
         _ if matches!(latest_end(task), Some(AttemptEnd::Failed { .. } | AttemptEnd::Refused { .. })) => {
-            (format!("the attempt {end}; no retries are configured"), retry)
+            format!("the attempt {end}; no retries are configured")
         }
-        _ => (format!("the attempt failed ({end}), and no retries are configured"), retry),
+        _ => format!("the attempt failed ({end}), and no retries are configured"),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
+use proto::hint::Hint;
 use proto::job::{RunView, StepDependency, StepOutline, StepState, StepView};
 use proto::progress::Progress;
 use proto::task::{Condition, TaskState};
-use task_engine::{Engine, Now, Reason, last_end};
+use task_engine::{Engine, Explanation, Now, last_end};
 use task_store::Task;
 
 use super::ending::{Ending, ending, failed_step};
@@ -71,16 +72,15 @@ pub(crate) fn why(
     now: Now,
     run: &Task,
     why_step: impl FnOnce(&Task) -> String,
-) -> Option<Reason> {
+) -> Option<Explanation> {
     let (workflow, history) = (workflows.active.get(&run.id())?, History::load(engine, run)?);
     if let Some(decider) = suspending(&history) {
         let hint = if is_declined(decider) {
-            "start workers with the version of the code that began the workflow, or a later one"
+            Hint::UpgradeWorkers(decider.id())
         } else {
-            "correct the code and restart the workers"
+            Hint::FixWorkflow(decider.id())
         };
-        let hint = format!("{hint}; see taskd task show {}", decider.id());
-        return Some((suspension(decider), Some(hint)));
+        return Some(Explanation::new(suspension(decider), hint));
     }
     let lead = match ending(engine, &history) {
         Some(Ending::Stopped) if history.record.is_timed_out => {
@@ -103,11 +103,11 @@ pub(crate) fn why(
     let (why, hint) = match (&workflow.parked, open.min_by_key(rank)) {
         (Some((Lane::Quota(kind, true), _)), _) => oversized_step(kind),
         (Some((Lane::Quota(kind, false), _)), _) => {
-            (format!("the next step waits for the quota of kind {kind:?}"), "taskd quota list".to_owned())
+            (format!("the next step waits for the quota of kind {kind:?}"), Hint::ListQuotas)
         }
         (Some((Lane::Space(_), _)), _) => (
             "the task log or the queue is full, so the workflow waits for others of its kind".to_owned(),
-            "taskd cluster status".to_owned(),
+            Hint::ClusterStatus,
         ),
         (None, Some(task)) => {
             let name = task.step_of().map_or("", |of| &of.step);
@@ -116,16 +116,16 @@ pub(crate) fn why(
                 _ if task.is_cleanup() => format!("cleanup {name}"),
                 _ => format!("step {name}"),
             };
-            let hint = why_gate(now, task).and_then(|(_, hint)| hint);
+            let hint = why_gate(now, task).and_then(|gate| gate.hint);
             let mut why = why_open_step(task, why_step);
             if task.gate().is_some_and(|gate| gate.signal.is_some()) {
                 why.extend(other_signals(engine, run));
             }
-            (format!("{subject}: {why}"), hint.unwrap_or_else(|| format!("taskd task why {}", task.id())))
+            (format!("{subject}: {why}"), hint.unwrap_or(Hint::Explain(task.id())))
         }
-        (None, None) => return Some((lead, None)),
+        (None, None) => return Some(Explanation::without_hint(lead)),
     };
-    Some((format!("{lead}; {why}"), Some(hint)))
+    Some(Explanation::new(format!("{lead}; {why}"), hint))
 }
 
 /// Lists the signals that a workflow has not consumed, because one of them may have a misspelled name.
@@ -137,10 +137,10 @@ fn other_signals(engine: &Engine, run: &Task) -> Option<String> {
 }
 
 /// Returns the reason and the hint for a step that can never fit into the quota of its kind.
-fn oversized_step(kind: &str) -> (String, String) {
+fn oversized_step(kind: &str) -> (String, Hint) {
     (
         format!("the payload of the next step exceeds the whole quota of kind {kind:?}"),
-        format!("cancel the workflow, or raise the quota: taskd quota set {kind} --bytes N"),
+        Hint::RaiseBytesQuota(kind.to_owned()),
     )
 }
 
@@ -156,7 +156,7 @@ pub fn workflow_problems(runs: &Runs, engine: &Engine) -> impl Iterator<Item = F
     });
     let oversized = runs.workflows.throttle.oversized().take(KINDS_MAX).map(|(kind, id)| {
         let (reason, hint) = oversized_step(kind);
-        finding(format!("workflow {id} cannot continue: {reason}"), Some(hint), None)
+        finding(format!("workflow {id} cannot continue: {reason}"), Some(hint.to_string()), None)
     });
     suspended.chain(oversized).chain(growth::report(engine))
 }

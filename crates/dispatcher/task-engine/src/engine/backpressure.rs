@@ -14,13 +14,14 @@ use clock::Instant;
 use placement::Now;
 use proto::TaskId;
 use proto::finding::{Finding, finding};
+use proto::hint::Hint;
 use proto::task::{Limit, TaskSpec, TaskState};
 use proto::worker::RESULT_BYTES_MAX;
 use task_store::{Account, Task, TaskEvent};
 
 use super::Engine;
 use super::log_space::Space;
-use crate::describe::Reason;
+use crate::describe::Explanation;
 
 /// Number of holds up to which they are checked after each write, and not only at each tick.
 const EAGER_HOLDS_MAX: usize = 16;
@@ -294,31 +295,30 @@ impl Engine {
     }
 
     /// Explains that a queued task waits for space in the log. Returns `None` if it does not.
-    pub(super) fn why_no_space(&self, task: &Task) -> Option<Reason> {
+    pub(super) fn why_no_space(&self, task: &Task) -> Option<Explanation> {
         let (cause, account) = self.hold_of(task)?;
         let kind = &task.spec.kind;
         let largest =
             self.db.pinned_results().find(|(id, _)| *id == account).and_then(|(_, mut it)| it.next());
         let consumer = largest.and_then(|(_, id)| self.db.consumer_of(self.db.get(id)?));
         let (reason, hint) = match (cause, consumer) {
-            (Cause::Growth { .. }, _) => (
-                "the task log is far beyond its budget, so workflows continue slowly",
-                "taskd cluster status".to_owned(),
-            ),
+            (Cause::Growth { .. }, _) => {
+                ("the task log is far beyond its budget, so workflows continue slowly", Hint::ClusterStatus)
+            }
             (Cause::Retries, _) => (
                 "the task log is full, so the task waits until fewer similar tasks are retrying",
-                format!("taskd task list --kind {kind} --state retrying"),
+                Hint::ListRetrying(kind.clone()),
             ),
             (Cause::Results, Some(consumer)) => (
                 "the task log has no room for the task's result until earlier results have been consumed",
-                format!("taskd task why {consumer}"),
+                Hint::Explain(consumer),
             ),
             (Cause::Results, None) => (
                 "the free space in the task log is reserved for the results of running tasks",
-                "raise tasks.log_bytes_budget".to_owned(),
+                Hint::RaiseLogBudget,
             ),
         };
-        Some((reason.to_owned(), Some(hint)))
+        Some(Explanation::new(reason, hint))
     }
 
     /// Reports the results that were discarded despite the backpressure.

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use clock::Instant;
 use placement::{KEYS_MAX, Now, queue_limit};
+use proto::hint::Hint;
 use proto::{AttemptId, TaskId};
 use task_store::{Account, Task};
 use text::seconds;
 
 use super::Engine;
-use crate::describe::Reason;
+use crate::describe::Explanation;
 
 impl Engine {
     /// Counts a start of the task against its rate, if it has one.
@@ -58,23 +59,23 @@ impl Engine {
     }
 
     /// Explains that the task's rate does not allow a start. Returns `None` if it does.
-    pub(super) fn why_rate_limited(&self, now: Now, task: &Task) -> Option<Reason> {
+    pub(super) fn why_rate_limited(&self, now: Now, task: &Task) -> Option<Explanation> {
         let (key, rate) = task.rate()?;
         let delay = self.rates.delay(Account::of(task), key, rate, now.at)?;
         let left = seconds(delay.until.since(now.at));
         Some(if delay.has_too_many_keys {
-            (
+            Explanation::new(
                 format!(
                     "too many rate keys are in use (at most {KEYS_MAX} per kind); the next one expires in {left}"
                 ),
-                Some("use fewer rate keys or shorter periods".to_owned()),
+                Hint::UseFewerRateKeys,
             )
         } else {
-            (
+            Explanation::new(
                 format!(
                     "rate limit {rate} of key {key:?} has been reached; it allows the next start in {left}"
                 ),
-                Some("wait, or submit the task with a higher --rate".to_owned()),
+                Hint::RaiseRate,
             )
         })
     }

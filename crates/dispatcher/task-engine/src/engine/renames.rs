@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use proto::config::Workload;
+use proto::hint::Hint;
 use proto::job::{Job, JobName};
 use proto::schedule::{Overlap, ScheduleName, ScheduleSpec};
 use proto::task::{Limit, TaskSpec};
@@ -14,6 +15,7 @@ use task_store::{Owner, Schedule, Task};
 
 use super::Engine;
 use super::locks::{concurrency_key, is_reboot, limited_job, lock_key};
+use crate::describe::Explanation;
 
 /// The prefix of the entries that mark removed schedules of the cluster configuration. Release 0.3 ignores them, and earlier
 /// releases cannot read any entry.
@@ -183,7 +185,7 @@ impl Engine {
     }
 
     /// Explains a wait for the lock of another job or schedule. Returns `None` if the task does not wait for such a lock.
-    pub(super) fn why_renamed(&self, task: &Task, lock: &Limit) -> Option<crate::Reason> {
+    pub(super) fn why_renamed(&self, task: &Task, lock: &Limit) -> Option<Explanation> {
         let own = match limited_job(&lock.key) {
             Some(_) => task.spec.rules().job.as_ref().map(concurrency_key),
             None => task.spec.origin.as_ref().map(|origin| lock_key(&origin.schedule)),
@@ -193,7 +195,7 @@ impl Engine {
         let reason = format!(
             "task {holder} of {other} is running, and must not overlap with this task because of a possible rename"
         );
-        Some((reason, Some(format!("taskd task why {holder}"))))
+        Some(Explanation::new(reason, Hint::Explain(holder)))
     }
 }
 

@@ -8,12 +8,13 @@ use std::time::Duration;
 use coord::log::BodyRef;
 use placement::{Need, Now, extract_requirements};
 use proto::api::{ApiError, Submission, Submitted};
+use proto::hint::Hint;
 use proto::task::{Limit, TaskSpec, TaskState};
 use proto::{TaskId, level};
 use task_store::{Task, Transition, unique_key};
 
 use super::Engine;
-use crate::describe::Reason;
+use crate::describe::Explanation;
 use crate::effect::Effect;
 
 impl Engine {
@@ -97,11 +98,11 @@ impl Engine {
     }
 
     /// Explains that another task with the same unique key is running. Returns `None` if none is.
-    pub(super) fn why_not_unique(&self, task: &Task) -> Option<Reason> {
+    pub(super) fn why_not_unique(&self, task: &Task) -> Option<Explanation> {
         let other = self.waiting.holders(&unique_lock_key(task)?).next()?.task;
-        Some((
+        Some(Explanation::new(
             format!("task {other} has the same unique key and is running"),
-            Some(format!("taskd task why {other}")),
+            Hint::Explain(other),
         ))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use placement::{Need, Now, Runner};
+use proto::hint::Hint;
 use proto::runner::NodeFault;
 use proto::task::TaskSpec;
 use proto::{AttemptId, NodeId};
@@ -11,21 +12,19 @@ use task_store::Task;
 use super::Engine;
 use super::locks::limited_job;
 use super::unplaceable::why_unsupported;
-use crate::describe::{Reason, attribution, bounded};
+use crate::describe::{Explanation, attribution, bounded};
 
 /// Upper bound on the number of tasks ahead in the queue that an explanation counts.
 const AHEAD_MAX: usize = 10_000;
 
-const LIST: &str = "taskd worker list";
-
 impl Engine {
     /// Explains why a task with this specification gets no node. `task` is the queued task, if there is one.
-    pub fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Reason {
+    pub fn why_unassigned(&self, now: Now, spec: &TaskSpec, task: Option<&Task>) -> Explanation {
         let need = Need::of(spec);
         if let Some(said) = self.db.settings().paused() {
-            return (
+            return Explanation::new(
                 format!("the cluster was paused {}; no new tasks start", attribution(now, said)),
-                Some("taskd cluster resume".to_owned()),
+                Hint::ResumeCluster,
             );
         }
         if need.worker.is_some() {
@@ -33,36 +32,29 @@ impl Engine {
         }
         let present: Vec<_> = self.fleet.iter().filter(|(_, runner)| runner.member.is_some()).collect();
         if present.is_empty() {
-            return (
-                "the cluster has no members".to_owned(),
-                Some("taskd serve --config FILE (on a node)".to_owned()),
-            );
+            return Explanation::new("the cluster has no members", Hint::StartFirstNode);
         }
         let seen: Vec<_> = present.iter().filter(|(_, runner)| runner.acknowledged.is_some()).collect();
         if seen.is_empty() {
-            return (
+            return Explanation::new(
                 format!(
                     "the leader has not yet received a heartbeat from any of the {} nodes",
                     present.len()
                 ),
-                Some("taskd cluster status".to_owned()),
+                Hint::ClusterStatus,
             );
         }
         if !seen.iter().any(|(_, runner)| runner.capacity.kinds.contains(&need.kind)) {
-            return (
+            return Explanation::new(
                 format!("no node runs tasks of kind {:?}", need.kind),
-                Some(format!(
-                    "start a node that runs this kind, or enable {:?} in a node configuration file and \
-                     restart that node",
-                    need.kind
-                )),
+                Hint::StartNodeForKind(need.kind.clone()),
             );
         }
         let able = |capability: &String| seen.iter().any(|(_, runner)| runner.lacks(capability).is_none());
         if let Some(capability) = need.abilities.iter().find(|capability| !able(capability)) {
-            return (
+            return Explanation::new(
                 why_unsupported(capability, seen.iter().map(|(node, runner)| (*node, *runner))),
-                Some(format!("start a node that supports {capability}, or submit the task without it")),
+                Hint::StartNodeWithCapability(capability.clone()),
             );
         }
         if !seen.iter().any(|(_, runner)| runner.suits(&need)) {
@@ -80,13 +72,15 @@ impl Engine {
             return match (unhealthy, drained.first()) {
                 (Some((node, fault)), _) => why_unhealthy(node, fault, suiting.len()),
                 (None, Some(node)) => self.why_drained(now, node, drained.len()),
-                (None, None) => ("all eligible nodes are shutting down".to_owned(), None),
+                (None, None) => Explanation::without_hint("all eligible nodes are shutting down"),
             };
         }
         if slots == 0 {
-            return ("the eligible nodes have no slots".to_owned(), None);
+            return Explanation::without_hint("the eligible nodes have no slots");
         }
-        let Some(task) = task else { return ("no eligible node is accepting tasks".to_owned(), None) };
+        let Some(task) = task else {
+            return Explanation::without_hint("no eligible node is accepting tasks");
+        };
         if let Some(reason) = self.why_held(now, &need, task) {
             return reason;
         }
@@ -106,14 +100,11 @@ impl Engine {
             [] => String::new(),
             nodes => format!("; drained nodes (see taskd node list): {}", names(nodes.iter().copied())),
         };
-        (
-            format!("{slots}; {}{drained}", self.tasks_ahead(task)),
-            Some("submit the task with a higher --priority, or add nodes or slots".to_owned()),
-        )
+        Explanation::new(format!("{slots}; {}{drained}", self.tasks_ahead(task)), Hint::AddNodes)
     }
 
     /// Explains why no node is available for such a task. Returns the cause and the hint.
-    pub fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, String) {
+    pub fn why_no_node(&self, now: Now, spec: &TaskSpec) -> (String, Hint) {
         let need = Need::of(spec);
         let suiting =
             || self.fleet.iter().filter(|(_, runner)| runner.member.is_some() && runner.suits(&need));
@@ -123,53 +114,49 @@ impl Engine {
             let nodes = names(unavailable.map(|(node, _)| node));
             return (
                 bounded(format!("the leader cannot dispatch to the eligible nodes ({nodes})")),
-                "check these nodes and their network; see taskd cluster status".to_owned(),
+                Hint::CheckNodes,
             );
         }
-        let (reason, hint) = self.why_unassigned(now, spec, None);
-        let hint = hint.map_or_else(|| "start a node that can run the task".to_owned(), bounded);
-        (bounded(reason), hint)
+        let Explanation { reason, hint } = self.why_unassigned(now, spec, None);
+        (bounded(reason), hint.unwrap_or(Hint::StartEligibleNode))
     }
 
     /// Explains why a task with this need gets no worker. `task` is the queued task, if there is one.
-    fn why_no_worker(&self, now: Now, need: &Need, task: Option<&Task>) -> Reason {
+    fn why_no_worker(&self, now: Now, need: &Need, task: Option<&Task>) -> Explanation {
         let kind = &need.kind;
         if self.fleet.workers_for(need).next().is_none() {
-            return (
-                format!("no worker for kind {kind:?} is connected"),
-                Some(format!("start a worker that runs this kind; see {LIST}")),
-            );
+            return Explanation::new(format!("no worker for kind {kind:?} is connected"), Hint::StartWorker);
         }
         let eligible = || self.fleet.available(need, now.at).map(|(_, runner)| runner);
         if eligible().next().is_none() {
-            return (
+            return Explanation::new(
                 format!(
                     "no worker for kind {kind:?} has the required labels and slots and is accepting tasks"
                 ),
-                Some(format!("start a worker that meets the task's requirements; see {LIST}")),
+                Hint::StartMatchingWorker,
             );
         }
         let Some(task) = task else {
-            return ("no worker is accepting tasks".to_owned(), Some(LIST.to_owned()));
+            return Explanation::new("no worker is accepting tasks", Hint::ListWorkers);
         };
         if let Some(reason) = self.why_held(now, need, task) {
             return reason;
         }
         if eligible().any(|runner| runner.free() >= need.slots) {
-            return ("the task is about to be assigned".to_owned(), None);
+            return Explanation::without_hint("the task is about to be assigned");
         }
         let slots: u64 = eligible().map(|runner| u64::from(runner.capacity.slots)).sum();
-        (
+        Explanation::new(
             format!(
                 "all {slots} slots of the workers for kind {kind:?} are busy; {}",
                 self.tasks_ahead(task)
             ),
-            Some("submit the task with a higher --priority, or add workers".to_owned()),
+            Hint::AddWorkers,
         )
     }
 
     /// Explains why a queued task cannot start even with a free slot. `None` if it can.
-    fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Reason> {
+    fn why_held(&self, now: Now, need: &Need, task: &Task) -> Option<Explanation> {
         if let Some(reason) = self.why_quota(need).or_else(|| self.why_no_space(task)) {
             return Some(reason);
         }
@@ -184,14 +171,14 @@ impl Engine {
             return Some(reason);
         }
         let other = self.waiting.holders(&lock.key).next()?;
-        Some((
+        Some(Explanation::new(
             format!("the task's schedule forbids overlapping runs, and task {} is running", other.task),
-            Some(format!("taskd task why {}", other.task)),
+            Hint::Explain(other.task),
         ))
     }
 
     /// Explains why a queued run does not start.
-    pub fn why_run_waits(&self, now: Now, task: &Task) -> Reason {
+    pub fn why_run_waits(&self, now: Now, task: &Task) -> Explanation {
         if self.db.settings().paused().is_some() {
             return self.why_unassigned(now, &task.spec, None);
         }
@@ -202,7 +189,7 @@ impl Engine {
         let Some((lock, holder)) =
             lock.as_ref().and_then(|lock| Some((lock, self.waiting.holders(&lock.key).next()?)))
         else {
-            return ("the run is about to start".to_owned(), None);
+            return Explanation::without_hint("the run is about to start");
         };
         if let Some(reason) = self.why_renamed(task, lock) {
             return reason;
@@ -219,15 +206,15 @@ impl Engine {
             }
             _ => return self.why_limited(&lock.key, lock.max),
         };
-        (reason, Some(format!("taskd task why {}", holder.task)))
+        Explanation::new(reason, Hint::Explain(holder.task))
     }
 
     /// Explains that a lock is held or a limit is reached.
-    fn why_limited(&self, key: &str, max: u32) -> Reason {
+    fn why_limited(&self, key: &str, max: u32) -> Explanation {
         let mut holders = self.waiting.holders(key);
         let count = holders.len();
         let Some(attempt) = holders.next() else {
-            return ("the task is about to be assigned".to_owned(), None);
+            return Explanation::without_hint("the task is about to be assigned");
         };
         let by = self.describe_holder(attempt);
         let reason = if max == 1 {
@@ -235,7 +222,7 @@ impl Engine {
         } else {
             format!("limit {key:?} has been reached: {count} tasks are running (limit {max}), including {by}")
         };
-        (reason, Some(format!("taskd task why {}", attempt.task)))
+        Explanation::new(reason, Hint::Explain(attempt.task))
     }
 
     /// Describes the attempt or run that holds a lock.
@@ -262,7 +249,7 @@ impl Engine {
     }
 
     /// Explains that all `count` nodes that could run the task are drained, and names `node` as an example.
-    fn why_drained(&self, now: Now, node: &NodeId, count: usize) -> Reason {
+    fn why_drained(&self, now: Now, node: &NodeId, count: usize) -> Explanation {
         let drain =
             self.db.settings().drain(node).map(|drain| attribution(now, &drain.said)).unwrap_or_default();
         let others = match count {
@@ -271,84 +258,71 @@ impl Engine {
             _ => format!("; the {} other eligible nodes are also drained", count - 1),
         };
         let only = if count > 1 { "" } else { ", the only eligible node," };
-        (format!("{node}{only} was drained {drain}{others}"), Some(format!("taskd node undrain {node}")))
+        Explanation::new(format!("{node}{only} was drained {drain}{others}"), Hint::Undrain(node.clone()))
     }
 
     /// Explains that the quota for tasks of this kind is used up. Returns `None` if it is not.
-    fn why_quota(&self, need: &Need) -> Option<Reason> {
+    fn why_quota(&self, need: &Need) -> Option<Explanation> {
         let kind = &need.kind;
         let (running, quota) = self.fleet.of_kind(kind)?;
         if let Some(max) = quota.running.filter(|max| running >= *max) {
-            return Some((
+            return Some(Explanation::new(
                 format!("quota reached: {running} tasks of kind {kind:?} are running (limit {max})"),
-                Some(format!("taskd quota set {kind} --running N")),
+                Hint::RaiseRunningQuota(kind.clone()),
             ));
         }
         let max = quota.per_node.filter(|_| self.fleet.kind_is_full_on_all(need))?;
-        Some((
+        Some(Explanation::new(
             format!("per-node quota reached: every eligible node is running {max} tasks of kind {kind:?}"),
-            Some(format!("taskd quota set {kind} --per-node N")),
+            Hint::RaisePerNodeQuota(kind.clone()),
         ))
     }
 }
 
 /// Explains that all `count` nodes that could run the task have faults, and describes that of `node`.
-fn why_unhealthy(node: &NodeId, fault: &NodeFault, count: usize) -> Reason {
+fn why_unhealthy(node: &NodeId, fault: &NodeFault, count: usize) -> Explanation {
     let others = if count > 1 {
         format!("; none of the {count} eligible nodes is accepting tasks")
     } else {
         String::new()
     };
-    (
+    Explanation::new(
         format!("waiting for a healthy node: {node} {}{others}", fault.words),
-        Some(format!("on {node}: {}; the node will then accept tasks again automatically", fault.remedy)),
+        Hint::FixNode { node: node.clone(), advice: fault.remedy.clone() },
     )
 }
 
 /// Explains that there are nodes for this kind of task, but none with the labels, slots or user that the task requires.
-fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> Reason {
+fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> Explanation {
     let mut terms: Vec<_> = need.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     terms.extend(need.terms.iter().map(ToString::to_string));
     let of_kind: Vec<_> = runners.filter(|runner| runner.capacity.kinds.contains(&need.kind)).collect();
     let user = need.user.as_deref();
     if let Some(user) = user.filter(|user| !of_kind.iter().any(|runner| runner.allows_user(Some(user)))) {
-        return (
+        return Explanation::new(
             format!("no available node can run commands as user {user:?}"),
-            Some(format!(
-                "add {user:?} to exec.users on a node where taskd runs as root, or start a node that \
-                 already allows this user"
-            )),
+            Hint::StartNodeForUser(user.to_owned()),
         );
     }
     let most = of_kind.iter().map(|runner| runner.capacity.slots).max().unwrap_or(0);
     if most < need.slots {
-        return (
+        return Explanation::new(
             format!(
                 "the task needs {} slots on one node, but no node that runs tasks of kind {:?} has \
                  more than {most}",
                 need.slots, need.kind
             ),
-            Some(
-                "start a node with enough slots, raise node.slots on a node, or submit the task with \
-                 fewer --slots"
-                    .to_owned(),
-            ),
+            Hint::StartLargerNode,
         );
     }
     let slots = if need.slots > 1 { format!(" and has {} slots", need.slots) } else { String::new() };
     let terms = terms.join(", ");
-    (
-        format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind),
-        Some(match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
-            Some((_, node)) => format!(
-                "start taskd on {node} and check its labels; if the node was renamed, use the new \
-                 name from taskd node list"
-            ),
-            None => format!(
-                "start or label a node that matches {terms}; see taskd node list for the current labels"
-            ),
-        }),
-    )
+    let reason = format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind);
+    let hint = match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
+        Some((_, node)) => Hint::StartNamedNode(node.clone()),
+        None => Hint::StartMatchingNode(terms),
+    };
+    Explanation::new(reason, hint)
 }
 
 /// Returns the names of the nodes as a list for messages.
