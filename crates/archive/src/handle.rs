@@ -81,8 +81,10 @@ impl Handle {
         let has_gap = gap.is_some_and(|gap| gap.until_ms >= period.start && gap.from_ms < period.end);
         let queries = self.queries.clone();
         let mut page = self.query(async move { queries.list(filter).await }.boxed()).await?;
-        if has_gap && !page.warnings.iter().any(|warning| warning == GAP_WARNING) {
+        if has_gap {
             page.warnings.push(GAP_WARNING.to_owned());
+            // The query ends its list with the same warning if the index has a gap.
+            page.warnings.dedup();
         }
         Ok(page)
     }

@@ -24,6 +24,8 @@ pub(super) enum Kind {
     Faulty,
     /// The upload has failed without a stated reason, and the server has confirmed that the file does not exist.
     Aborted,
+    /// The server or a gateway has responded with a status that has no other kind.
+    OtherStatus,
     Other,
 }
 
@@ -66,7 +68,7 @@ impl Error {
 
     /// Returns `true` after status 500 or a failed connection. After a gateway's error, the request may still be running.
     pub(super) fn may_be_aborted(&self) -> bool {
-        self.kind == Kind::Faulty || (self.kind == Kind::Other && !self.message.starts_with("HTTP"))
+        matches!(self.kind, Kind::Faulty | Kind::Other)
     }
 
     pub(crate) fn is_too_large(&self) -> bool {
@@ -112,6 +114,7 @@ impl From<object_store::Error> for Error {
             _ if has_status(&["500"]) || has_errno(&[libc::EACCES, libc::EIO]) => Kind::Faulty,
             // Amazon S3 reports an expired token with 400.
             _ if has_status(&["400", "401", "403", "406", "415", "422", "451"]) => Kind::Denied,
+            _ if cause.starts_with("HTTP") => Kind::OtherStatus,
             _ => Kind::Other,
         };
         // rustls reports this for a response in plain HTTP.

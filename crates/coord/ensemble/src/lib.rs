@@ -37,4 +37,4 @@ mod answers;
 pub use answers::{Conf, KEEPER, Mode, Srvr};
 
 mod standing;
-pub use standing::{Answer, Standing, judge, look};
+pub use standing::{Answer, Problem, Standing, judge, look};

@@ -25,8 +25,28 @@ pub struct Standing {
     pub leader: Option<usize>,
     /// Number of members that are serving as leader or follower.
     pub serving: usize,
-    /// The problems and their hints, each as a sentence without its final period.
-    pub problems: Vec<String>,
+    /// The problems of the members, and of the ensemble as a whole.
+    pub problems: Vec<Problem>,
+}
+
+/// A problem of an ensemble.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    /// The host of the member that is the subject of the message, if there is one.
+    member: Option<String>,
+    /// The problem and its hint, as a sentence without its final period.
+    pub message: String,
+}
+
+impl Problem {
+    /// Creates a problem that [`Standing::omit_problems_of`] never removes.
+    pub const fn new(message: String) -> Self {
+        Self { member: None, message }
+    }
+
+    fn of_member(host: &str, message: String) -> Self {
+        Self { member: Some(host.to_owned()), message }
+    }
 }
 
 impl Standing {
@@ -37,7 +57,12 @@ impl Standing {
 
     /// Removes the problems whose subject is the member `host`.
     pub fn omit_problems_of(&mut self, host: &str) {
-        self.problems.retain(|problem| !problem.starts_with(&format!("{host} ")));
+        self.problems.retain(|problem| problem.member.as_deref() != Some(host));
+    }
+
+    /// Returns the messages of the problems.
+    pub fn messages(&self) -> Vec<&str> {
+        self.problems.iter().map(|problem| problem.message.as_str()).collect()
     }
 }
 
@@ -86,28 +111,30 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
     }
     if let [first, second, ..] = leaders[..] {
         let (first, second) = (&hosts[first], &hosts[second]);
-        problems.push(format!(
+        let message = format!(
             "{first} and {second} are both leaders, so they belong to different ensembles: use the same member list on every \
              machine"
-        ));
+        );
+        problems.push(Problem::of_member(first, message));
     }
     let waiting = |answer: &Answer| answer.srvr == Ok(Srvr::NoQuorum);
     let silent = answers.iter().filter(|answer| waiting(answer)).count();
     if let Some(leader) = leaders.first() {
         let joining = hosts.iter().zip(answers).filter(|(_, answer)| waiting(answer));
         problems.extend(joining.map(|(host, _)| {
-            format!(
+            let message = format!(
                 "{host} is running but has not joined: wait for it to receive the log; if it still does not join, allow ports {} \
                  and {} between it and {}",
                 ports.quorum, ports.election, hosts[*leader]
-            )
+            );
+            Problem::of_member(host, message)
         }));
     } else if silent >= majority {
-        problems.push(format!(
+        problems.push(Problem::new(format!(
             "{silent} members are running but have not formed a quorum: allow ports {} and {} between them, and use the same \
              member list on every machine",
             ports.quorum, ports.election
-        ));
+        )));
     }
     let versions: Vec<&str> = answers
         .iter()
@@ -117,23 +144,23 @@ pub fn judge(members: &Members, ports: Ports, answers: &[Answer], line: &str) ->
         })
         .collect();
     if let Some(old) = versions.iter().find(|version| is_old(version)) {
-        problems.push(format!("ZooKeeper {old} is too old: taskd requires 3.6 or later"));
+        problems.push(Problem::new(format!("ZooKeeper {old} is too old: taskd requires 3.6 or later")));
     }
     Standing { leader, serving, problems }
 }
 
 /// Reports a server whose ensemble cannot safely be changed into `members`.
-fn conflict(members: &Members, host: &str, answer: &Answer) -> Option<String> {
+fn conflict(members: &Members, host: &str, answer: &Answer) -> Option<Problem> {
     let present = Peer::voters(&answer.conf.as_ref()?.peers);
     let error = members.can_follow(&present).err().filter(|_| !present.is_empty())?;
     let theirs: Vec<_> = present.iter().map(|(_, host)| host.as_str()).collect();
-    Some(format!("{host} belongs to the ensemble {}; {error}", theirs.join(",")))
+    Some(Problem::of_member(host, format!("{host} belongs to the ensemble {}; {error}", theirs.join(","))))
 }
 
 /// Describes the problem in a member's response to `srvr`, if any.
-fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<String> {
+fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Problem> {
     let port = ports.client;
-    Some(match &answer.srvr {
+    let message = match &answer.srvr {
         Ok(Srvr::Serves { mode: Mode::Leader | Mode::Follower, .. } | Srvr::NoQuorum) => return None,
         // A zxid of 0 means no stored data, as on the server that the package starts.
         Ok(Srvr::Serves { mode: Mode::Standalone, zxid: 0, .. }) => {
@@ -152,7 +179,9 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Stri
                 "{host} rejects status queries: add srvr to 4lw.commands.whitelist in its zoo.cfg, and restart it"
             )
         }
-        Ok(Srvr::Foreign) => format!("the service on {host}, port {port}, is not ZooKeeper"),
+        Ok(Srvr::Foreign) => {
+            return Some(Problem::new(format!("the service on {host}, port {port}, is not ZooKeeper")));
+        }
         Err(Silence::Refused) => format!("{host} is not running ZooKeeper. On that machine, run: {line}"),
         Err(Silence::UnknownName) => {
             format!("{host} cannot be resolved: add it to /etc/hosts, or use IP addresses")
@@ -166,11 +195,12 @@ fn problem(host: &str, ports: Ports, answer: &Answer, line: &str) -> Option<Stri
                 "{host} closes connections to port {port}: see /var/log/zookeeper/zookeeper.log on that machine"
             )
         }
-    })
+    };
+    Some(Problem::of_member(host, message))
 }
 
 /// Describes how a server's running member list or ID differs from `hosts`, in which it is at `index`.
-fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Option<String> {
+fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Option<Problem> {
     let host = &hosts[index];
     if conf.peers.is_empty() {
         // A standalone server has already been reported.
@@ -184,7 +214,7 @@ fn other_members(hosts: &[String], index: usize, conf: &Conf, line: &str) -> Opt
     } else {
         return None;
     };
-    Some(format!("{host} {difference}. On that machine, run: {line} {OVERWRITE}"))
+    Some(Problem::of_member(host, format!("{host} {difference}. On that machine, run: {line} {OVERWRITE}")))
 }
 
 /// Returns whether `version` is older than 3.6.
@@ -255,7 +285,7 @@ mod tests {
         for (answers, leader, problems) in rows {
             let standing = judge(&members, Ports::default(), &answers, "SETUP");
             assert_eq!(standing.leader, leader, "{problems}");
-            assert!(standing.problems.join("; ").starts_with(problems), "{:?}", standing.problems);
+            assert!(standing.messages().join("; ").starts_with(problems), "{:?}", standing.problems);
             assert_eq!(standing.is_whole(), problems.is_empty());
         }
     }
@@ -267,9 +297,17 @@ mod tests {
             [(["a", "c", "b"], "use --members a,c,b"), (["a", "d", "e"], "one machine at a time")]
         {
             let answers = [runs(1, &theirs), silent(Silence::Refused), serves(Mode::Standalone)];
-            let problems = judge(&members, Ports::default(), &answers, "SETUP").problems.join("; ");
+            let problems = judge(&members, Ports::default(), &answers, "SETUP").messages().join("; ");
             assert!(problems.contains(hint) && !problems.contains("SETUP"), "{problems}");
         }
+    }
+
+    #[test]
+    fn only_the_problems_of_one_member_are_omitted() {
+        let answers = [silent(Silence::Refused), silent(Silence::Refused), serves(Mode::Leader)];
+        let mut standing = judge(&Members::parse("a,b,c").unwrap(), Ports::default(), &answers, "SETUP");
+        standing.omit_problems_of("a");
+        assert_eq!(standing.messages(), ["b is not running ZooKeeper. On that machine, run: SETUP"]);
     }
 
     #[test]

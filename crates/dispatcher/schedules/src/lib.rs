@@ -39,6 +39,7 @@ use task_engine::Now;
 
 use self::backfills::Backfills;
 use self::stalls::Stalls;
+use self::ticks::TickError;
 
 pub use self::commands::{check_schedule_task, schedule_bytes};
 pub use self::configure::is_same;
@@ -53,7 +54,7 @@ pub struct Schedules {
     /// Schedules that are due, so that a task may have to be created.
     due: BTreeSet<u128>,
     /// Reasons why schedules create no tasks, by the key of their record.
-    errors: BTreeMap<u128, String>,
+    errors: BTreeMap<u128, TickError>,
     /// The next time at which each schedule is due.
     timers: BTreeSet<(Instant, u128)>,
     stalls: Box<Stalls>,

@@ -84,7 +84,7 @@ impl Schedules {
                 } else {
                     "replace the schedule with a valid expression and time zone"
                 };
-                (self.errors.get(&schedule.key())?.clone(), hint.to_owned())
+                (self.errors.get(&schedule.key())?.to_string(), hint.to_owned())
             }
         };
         Some(finding(bounded(problem), Some(hint), None))

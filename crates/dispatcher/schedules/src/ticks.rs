@@ -1,5 +1,6 @@
 //! Ticks of schedules. Each becomes one task, or is skipped for a recorded reason.
 
+use std::fmt;
 use std::time::Duration;
 
 use placement::BackfillUsage;
@@ -57,6 +58,24 @@ impl Budget {
 const NO_ROOM: &str = "cannot create the task: the queue is full, the quota for its kind is exhausted (see taskd quota \
     list), or the task log budget is exhausted";
 
+/// The reason why a schedule creates no tasks.
+#[derive(Debug)]
+pub(crate) enum TickError {
+    /// The next task exceeds a limit.
+    NoRoom,
+    /// The expression or the time zone yields no ticks.
+    Invalid(cron::Invalid),
+}
+
+impl fmt::Display for TickError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoRoom => f.write_str(NO_ROOM),
+            Self::Invalid(error) => write!(f, "{error}"),
+        }
+    }
+}
+
 /// The remaining work of a schedule after its ticks were processed in one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
@@ -87,7 +106,7 @@ impl Schedules {
 
     /// Returns true if a schedule whose tasks have this kind is waiting for room to create one.
     pub(crate) fn has_stuck_tick(&self, engine: &Engine, kind: &str) -> bool {
-        let stuck = self.errors.iter().filter(|(_, error)| *error == NO_ROOM);
+        let stuck = self.errors.iter().filter(|(_, error)| matches!(error, TickError::NoRoom));
         stuck
             .filter_map(|(key, _)| engine.db().schedule_at(*key))
             .any(|it| !it.paused && it.spec.task.kind == kind)
@@ -130,7 +149,7 @@ impl Schedules {
             Turn::Done => self.arm(engine, now, key),
             Turn::More => {}
             Turn::Stuck => {
-                if self.errors.insert(key, NO_ROOM.to_owned()).is_none() {
+                if self.errors.insert(key, TickError::NoRoom).is_none() {
                     report_ticks(engine, key, Event::Late, 1, None, NO_ROOM);
                 }
                 self.set_tick(key, Some(now.at + TRY_AGAIN));

@@ -7,6 +7,7 @@ use cron::Ticks;
 use task_engine::{Control, Engine, Now, lock_key};
 
 use crate::backfills::Backfills;
+use crate::ticks::TickError;
 use crate::{Loaded, Schedules};
 
 /// Drift between the wall clock and the monotonic clock beyond which all schedule timers are reset, in milliseconds.
@@ -69,7 +70,7 @@ impl Schedules {
             }
             Err(error) => {
                 tracing::error!(target: "dispatcher::schedules::ticks", schedule = %schedule.name(), %error, "cannot compute the run times of the schedule");
-                self.errors.insert(key, error.to_string());
+                self.errors.insert(key, TickError::Invalid(error));
             }
         }
     }
@@ -97,7 +98,7 @@ impl Schedules {
         loaded.next_ms = next_ms;
         if next_ms.is_none() && !schedule.paused && !loaded.ticks.is_reboot() {
             let never = cron::Invalid::Never(schedule.spec.cron.clone());
-            self.errors.insert(key, never.to_string());
+            self.errors.insert(key, TickError::Invalid(never));
         }
         let due_until_ms = now.wall_ms.max(loaded.due_until_ms);
         let at = next_ms.map(|next| now.at + Duration::from_millis(next.saturating_sub(due_until_ms)));

@@ -94,7 +94,7 @@ impl Schedules {
             counts: progress.counts,
             trouble: self
                 .stall_message(engine, now, schedule)
-                .or_else(|| self.errors.get(&key).cloned())
+                .or_else(|| self.errors.get(&key).map(ToString::to_string))
                 .or(ahead),
             zone_data: Some(cron::zone_data().to_owned()),
             runs: Vec::new(),

@@ -22,13 +22,18 @@ const PARSER_MESSAGE_BYTES_MAX: usize = 256;
 
 /// Checks that the caller can submit the task.
 pub fn task(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
+    check_task(permit, spec).map_err(Denial::into_error)
+}
+
+fn check_task(permit: &Permit, spec: &TaskSpec) -> Result<(), Denial> {
     match &spec.rules().job {
         Some(name) => {
-            job(permit, name)?;
+            check_job(permit, name)?;
             if !(permit.is_submitter || is_plain_run(spec, name)) {
-                return deny(
+                return deny_with_hint(
                     permit,
-                    "can set only the parameters, name and idempotency key of a run; omit the other options",
+                    "can set only the parameters, name and idempotency key of a run",
+                    "omit the other options",
                 );
             }
         }
@@ -37,7 +42,11 @@ pub fn task(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
             return deny(permit, "cannot submit tasks");
         }
         None if permit.submit.is_empty() => {
-            return deny(permit, &format!("can only start jobs; its grant is run = {:?}", permit.run));
+            return deny_with_hint(
+                permit,
+                "can only start jobs",
+                &format!("its grant is run = {:?}", permit.run),
+            );
         }
         None if is_join(spec) => {}
         None => check_granted(permit, spec)?,
@@ -48,7 +57,7 @@ pub fn task(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
 /// Checks that the caller can retry the task: it owns the task, and could submit it.
 pub fn retry(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
     if !owns(permit, spec) {
-        return deny(permit, "does not own the task");
+        return deny(permit, "does not own the task").map_err(Denial::into_error);
     }
     // A step is never retried directly. The leader's error names its run, whereas a denial could reveal the job's definition.
     if spec.rules().step.is_some() { Ok(()) } else { task(permit, spec) }
@@ -61,28 +70,40 @@ pub fn dependent(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
         Err(error) if owns(permit, spec) => {
             Err(ApiError::forbidden(format!("{error} (in a dependent task; nothing was changed)")))
         }
-        Err(_) => deny(
+        Err(_) => deny_with_hint(
             permit,
-            "cannot restore a dependent task of another owner; retry without dependents, or ask an operator",
-        ),
+            "cannot restore a dependent task of another owner",
+            "retry without dependents, or ask an operator",
+        )
+        .map_err(Denial::into_error),
     }
 }
 
 /// Checks that the caller can add a schedule with this task.
 pub fn schedule(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
+    check_schedule(permit, spec).map_err(Denial::into_error)
+}
+
+/// Returns the reason why the caller cannot add a schedule with this task, without a hint. Returns `None` if it can.
+pub fn schedule_denial(permit: &Permit, spec: &TaskSpec) -> Option<String> {
+    let (Denial::Forbidden { reason, .. } | Denial::Invalid(reason)) = check_schedule(permit, spec).err()?;
+    Some(reason)
+}
+
+fn check_schedule(permit: &Permit, spec: &TaskSpec) -> Result<(), Denial> {
     if !permit.is_submitter {
         if permit.submit.is_empty() {
             return deny(permit, "cannot add schedules");
         }
         check_granted(permit, spec)?;
     }
-    task(permit, spec)
+    check_task(permit, spec)
 }
 
 /// Checks that the caller can apply `order` to an existing schedule whose task is `stored`.
 pub fn schedule_order(permit: &Permit, order: &ScheduleOrder, stored: &TaskSpec) -> Result<(), ApiError> {
     if !owns(permit, stored) {
-        return deny(permit, &format!("does not own schedule {}", order.name()));
+        return deny(permit, &format!("does not own schedule {}", order.name())).map_err(Denial::into_error);
     }
     match order {
         ScheduleOrder::Resume(_) | ScheduleOrder::Trigger { .. } => schedule(permit, stored),
@@ -99,7 +120,9 @@ pub fn backfill(
     stored: &TaskSpec,
 ) -> Result<(), ApiError> {
     match request {
-        _ if !owns(permit, stored) => deny(permit, &format!("does not own schedule {name}")),
+        _ if !owns(permit, stored) => {
+            deny(permit, &format!("does not own schedule {name}")).map_err(Denial::into_error)
+        }
         BackfillRequest::Start(_) => schedule(permit, stored),
         BackfillRequest::Cancel => Ok(()),
     }
@@ -107,19 +130,19 @@ pub fn backfill(
 
 /// Checks that the caller can start the job. The submitter role does not suffice, because a job can run as any user.
 pub fn job(permit: &Permit, job: &JobName) -> Result<(), ApiError> {
+    check_job(permit, job).map_err(Denial::into_error)
+}
+
+fn check_job(permit: &Permit, job: &JobName) -> Result<(), Denial> {
     if covers(&permit.run, job.as_str()) {
         return Ok(());
     }
-    deny(
-        permit,
-        &format!(
-            "cannot run job {job}; ask an operator to run it, or to grant run = [\"{job}\"] in the access rules"
-        ),
-    )
+    let hint = format!("ask an operator to run it, or to grant run = [\"{job}\"] in the access rules");
+    deny_with_hint(permit, &format!("cannot run job {job}"), &hint)
 }
 
 /// Checks the user that a command and its hook run as.
-fn check_user(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
+fn check_user(permit: &Permit, spec: &TaskSpec) -> Result<(), Denial> {
     // A stored task may lack its payload, but the leader has copied the user to its placement rules.
     let placed = spec.rules().placing.as_deref().and_then(|placing| placing.user.clone());
     let mut named: Vec<_> = placed.into_iter().collect();
@@ -127,7 +150,7 @@ fn check_user(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
     if spec.kind == EXEC && (1..=proto::PAYLOAD_BYTES_MAX).contains(&spec.payload.len()) {
         let payload = serde_json::from_slice::<ExecPayload>(&spec.payload).map_err(|error| {
             let error = text::excerpt(&error.to_string(), PARSER_MESSAGE_BYTES_MAX);
-            ApiError::new(ApiErrorKind::Invalid, format!("invalid exec payload: {error}"))
+            Denial::Invalid(format!("invalid exec payload: {error}"))
         })?;
         named.extend(payload.user);
     }
@@ -135,41 +158,39 @@ fn check_user(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
         return Ok(());
     };
     let user = text::excerpt(user, QUOTED_BYTES_MAX);
-    deny(permit, &format!("cannot run commands as {user}; only operators can, so omit --user"))
+    deny_with_hint(permit, &format!("cannot run commands as {user}"), "only operators can, so omit --user")
 }
 
 /// Checks that the caller's `submit` grant covers a task.
-fn check_granted(permit: &Permit, spec: &TaskSpec) -> Result<(), ApiError> {
+fn check_granted(permit: &Permit, spec: &TaskSpec) -> Result<(), Denial> {
     let granted = &permit.submit;
     let matches = |kind: &str| kind != EXEC && covers(granted, kind);
     let rules = spec.rules();
-    let denied = |what: String| deny(permit, &what);
     if rules.job.is_some() || rules.fan_out.is_some() || rules.step.is_some() {
-        return denied(
-            "cannot schedule jobs or run tasks on all nodes without the submitter role".to_owned(),
-        );
+        return deny(permit, "cannot schedule jobs or run tasks on all nodes without the submitter role");
     }
     let mut kinds = [spec.kind.as_str()].into_iter().chain(rules.on_failure_kind.as_deref());
     if let Some(kind) = kinds.find(|kind| !matches(kind)) {
         let kind = text::excerpt(kind, QUOTED_BYTES_MAX);
-        return denied(format!("cannot submit tasks of kind {kind:?}; its grant is submit = {granted:?}"));
+        let hint = format!("its grant is submit = {granted:?}");
+        return deny_with_hint(permit, &format!("cannot submit tasks of kind {kind:?}"), &hint);
     }
     if !rules.worker {
-        return denied("can submit only worker tasks; set the option worker".to_owned());
+        return deny_with_hint(permit, "can submit only worker tasks", "set the option worker");
     }
     if rules.on_failure.as_ref().is_some_and(|command| !command.is_empty()) {
-        return denied("cannot run shell commands; omit the option on_failure".to_owned());
+        return deny_with_hint(permit, "cannot run shell commands", "omit the option on_failure");
     }
     // These keys are shared by the whole cluster, so a task could otherwise delay the tasks of other kinds.
     let is_granted = |key: &str| matches(key.split(['/', ':']).next().unwrap_or(key));
     match shared_keys(rules).find(|key| !is_granted(key)) {
         Some(key) => {
             let key = text::excerpt(key, QUOTED_BYTES_MAX);
-            denied(format!(
-                "cannot use the key {key:?}; lock, limit and rate keys must match its grant submit = \
-                 {granted:?}, for example \"{}/{key}\"",
+            let hint = format!(
+                "lock, limit and rate keys must match its grant submit = {granted:?}, for example \"{}/{key}\"",
                 spec.kind
-            ))
+            );
+            deny_with_hint(permit, &format!("cannot use the key {key:?}"), &hint)
         }
         None => Ok(()),
     }
@@ -219,14 +240,30 @@ fn owns(permit: &Permit, spec: &TaskSpec) -> bool {
     spec.owner.as_deref() == Some(&permit.who)
 }
 
-const DENIED: &str = "permission denied: ";
-
-fn deny(permit: &Permit, reason: &str) -> Result<(), ApiError> {
-    Err(ApiError::forbidden(format!("{DENIED}{} {reason}", permit.who)))
+/// A failed check.
+enum Denial {
+    /// The caller lacks a right.
+    Forbidden { reason: String, hint: Option<String> },
+    /// The task is malformed, so the rights that it needs are unknown.
+    Invalid(String),
 }
 
-/// Returns the reason in an error of this module, without its prefix and its hint.
-pub fn reason(denial: &ApiError) -> &str {
-    let message = denial.message.trim_start_matches(DENIED);
-    message.split_once("; ").map_or(message, |(reason, _hint)| reason)
+impl Denial {
+    fn into_error(self) -> ApiError {
+        match self {
+            Self::Forbidden { reason, hint } => {
+                let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+                ApiError::forbidden(format!("permission denied: {reason}{hint}"))
+            }
+            Self::Invalid(reason) => ApiError::new(ApiErrorKind::Invalid, reason),
+        }
+    }
+}
+
+fn deny(permit: &Permit, reason: &str) -> Result<(), Denial> {
+    Err(Denial::Forbidden { reason: format!("{} {reason}", permit.who), hint: None })
+}
+
+fn deny_with_hint(permit: &Permit, reason: &str, hint: &str) -> Result<(), Denial> {
+    Err(Denial::Forbidden { reason: format!("{} {reason}", permit.who), hint: Some(hint.to_owned()) })
 }

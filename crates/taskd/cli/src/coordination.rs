@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use ensemble::{Answer, Members, Mode, Plan, Ports, Silence, Srvr, Standing, ZooCfg, judge, look};
+use ensemble::{Answer, Members, Mode, Plan, Ports, Problem, Silence, Srvr, Standing, ZooCfg, judge, look};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -130,10 +130,11 @@ pub(super) async fn setup(output: Output, args: &SetupArgs) -> Result<Exit, Fail
     }
     if is_silent && is_started {
         let why = "/var/log/zookeeper/zookeeper.log";
-        standing.problems.insert(0, format!("ZooKeeper is not responding on this machine: see {why}"));
+        let message = format!("ZooKeeper is not responding on this machine: see {why}");
+        standing.problems.insert(0, Problem::new(message));
     }
     let exit = if question.is_some() { Exit::Unhealthy } else { Exit::Ok };
-    standing.problems.splice(..0, question);
+    standing.problems.splice(..0, question.map(Problem::new));
     let previous = node_text.as_deref().and_then(node::hosts);
     report.next.extend(next(&hosts, previous.as_deref(), trust(args).is_some()));
     print(output, &members, Some(me), &answers, &standing, &report)?;
@@ -338,7 +339,7 @@ fn print(
             })
             .collect();
         json!({
-            "quorum": leader.is_some(), "leader": leader, "problems": standing.problems, "members": rows, "me": me,
+            "quorum": leader.is_some(), "leader": leader, "problems": standing.messages(), "members": rows, "me": me,
             "files": report.files, "done": report.done, "next": report.next,
         })
     };
@@ -372,7 +373,7 @@ fn print(
             None => Tone::Bad
                 .paint(&format!("NO QUORUM: at least {} of {count} members must be serving", count / 2 + 1)),
         });
-        lines.extend(standing.problems.iter().map(|problem| format!("hint: {problem}")));
+        lines.extend(standing.problems.iter().map(|problem| format!("hint: {}", problem.message)));
         lines.extend(members.odd_note().map(|note| format!("note: {note}")));
         lines.extend(report.next.iter().map(|next| format!("next: {next}")));
         lines.join("\n").trim_start().to_owned()

@@ -100,8 +100,8 @@ async fn denial(
             found => found?,
         };
     }
-    let denial = authorize::schedule(permit, &schedule.spec.task).err();
-    Ok(denial.map(|denial| (authorize::reason(&denial).to_owned(), schedule.name.to_string())))
+    let denial = authorize::schedule_denial(permit, &schedule.spec.task);
+    Ok(denial.map(|reason| (reason, schedule.name.to_string())))
 }
 
 #[cfg(test)]

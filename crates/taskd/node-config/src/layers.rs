@@ -37,7 +37,9 @@ impl Layers {
 
     /// True if `key` was set in the file, the environment or a flag.
     pub(crate) fn is_given(&self, key: &str) -> bool {
-        self.origin(key) != DEFAULTS
+        let layer =
+            self.figment.find_value(key).ok().and_then(|value| self.figment.get_metadata(value.tag()));
+        layer.is_none_or(|layer| layer.name != DEFAULTS)
     }
 
     /// Describes where `key` was set, for example `in /etc/taskd.toml, line 3`. Empty if it has no value.
@@ -56,7 +58,7 @@ impl Layers {
             name if name.contains("environment") => {
                 format!("from the environment variable {PREFIX}{}", key.replace('.', "__").to_uppercase())
             }
-            DEFAULTS => DEFAULTS.to_owned(),
+            DEFAULTS => "the default".to_owned(),
             name => format!("from {name}"),
         }
     }
@@ -82,8 +84,8 @@ fn environment() -> Env {
     Env::prefixed(PREFIX).filter(|key| key.as_str().contains("__") && !key.starts_with("PARAM_")).split("__")
 }
 
-/// Origin that error messages show for a default value.
-const DEFAULTS: &str = "the default";
+/// The name of the layers that contain default values.
+const DEFAULTS: &str = "defaults";
 
 struct Defaults(Dict);
 

@@ -67,7 +67,7 @@ pub(super) fn too_low(
         ),
         (Caller::User(_) | Caller::Token(_) | Caller::Certificate(_), _) => format!(
             "run the command as {} (sudo), or grant access to other users with access.file",
-            gate.operators()
+            gate.operators("or")
         ),
     };
     let may = match (caller, role) {

@@ -206,11 +206,11 @@ impl Gate {
         self.facts.runs_as.as_deref()
     }
 
-    /// Names the users that have full access without an access file.
-    pub(crate) fn operators(&self) -> String {
+    /// Names the users that have full access without an access file. `conjunction` joins two of them.
+    pub(crate) fn operators(&self, conjunction: &str) -> String {
         match self.own_user {
             None | Some(0) => "root".to_owned(),
-            Some(_) => format!("root or {}", self.facts.own_name),
+            Some(_) => format!("root {conjunction} {}", self.facts.own_name),
         }
     }
 
@@ -220,7 +220,7 @@ impl Gate {
         let Facts { listen, runs_as, .. } = &self.facts;
         let runs =
             runs_as.as_ref().map(|user| format!("; commands run as {user} by default")).unwrap_or_default();
-        let operators = self.operators().replace(" or ", " and ");
+        let operators = self.operators("and");
         let beyond = if certified || listen.ip().is_loopback() {
             ""
         } else {
