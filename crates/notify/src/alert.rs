@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use proto::notify::{Event, Notice, VARIOUS};
+use proto::message::has_multiple_subjects;
+use proto::notify::{Event, Notice};
 
 /// The maximum length of the subject in a key, in bytes. PagerDuty accepts keys of 255 characters.
 const SUBJECT_BYTES_MAX: usize = 160;
@@ -15,7 +16,7 @@ pub(crate) fn key(notice: &Notice) -> String {
     }
     match notice.event {
         // The recovery of some subjects must not resolve the failure of others.
-        _ if subject == VARIOUS => format!("{}/{subject}", notice.id),
+        _ if has_multiple_subjects(&subject) => format!("{}/{subject}", notice.id),
         // No event resolves these, and their open alert must not absorb a later failure.
         Event::Output | Event::Missed | Event::Late | Event::Overlong | Event::VipMoved => {
             format!("{}/{subject}", notice.name())

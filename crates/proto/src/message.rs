@@ -1,10 +1,14 @@
 //! Messages that one component prints and another parses, because the released types have no field for their meaning.
 //!
-//! Nodes and clients of different releases exchange most of these texts, so they must not change.
+//! Nodes and clients of different releases exchange most of these texts, so they must not change. Compare them only here:
+//! `cargo xtask check prose` rejects that elsewhere.
 
 use std::fmt;
 
 use crate::api::{ApiError, ApiErrorKind};
+use crate::notify::VARIOUS;
+use crate::task::TaskState;
+use crate::worker::JOIN_PREFIX;
 
 /// The text with which an overloaded runner rejects a read of output.
 pub const TOO_MANY_READS: &str = "too many reads of output at a time: ask again";
@@ -18,6 +22,11 @@ pub const REJOINING: &str = "joining again: ";
 pub const UPGRADE_HINT: &str = ": upgrade this node";
 /// The message of an attempt whose handler postponed its task. The released formats store such an attempt as failed.
 pub const SNOOZED: &str = "snoozed; does not count toward the attempt limit";
+/// The end of the stored progress message of a workflow whose decision keeps failing.
+pub const SUSPENDED: &str = "; suspended";
+/// The command that the status recommends until an operator has accepted a rollback.
+pub const ACCEPT_ROLLBACK: &str = "taskd cluster accept-rollback";
+const RESUME_ADVICE: &str = "; use taskd job resume --";
 pub(crate) const EXIT: &str = "exit ";
 pub(crate) const SIGNAL: &str = "signal ";
 
@@ -41,9 +50,87 @@ impl ErrorCause {
     }
 }
 
+/// Advice to resume a run with an option, because a plain retry would fail again. `Display` prints a trailing clause.
+///
+/// Runners append it to the message of an attempt, and the leader copies that message into the note of the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResumeAdvice {
+    /// Repeat all steps in a new workspace.
+    StartOver,
+    /// Continue with the job's current definition.
+    CurrentDefinition,
+}
+
+impl ResumeAdvice {
+    /// Returns true if the text contains such advice, with any option.
+    pub fn is_in(text: &str) -> bool {
+        text.contains(RESUME_ADVICE)
+    }
+}
+
+impl fmt::Display for ResumeAdvice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StartOver => write!(f, "{RESUME_ADVICE}start-over"),
+            Self::CurrentDefinition => write!(f, "{RESUME_ADVICE}current-definition"),
+        }
+    }
+}
+
+/// The type of section that a line of [`Applied::changes`](crate::vip::Applied::changes) describes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigSection {
+    /// A virtual IP service.
+    Service,
+    /// A job.
+    Job,
+    /// A schedule.
+    Schedule,
+    /// The quota of a kind.
+    Quota,
+    /// A notification target.
+    Notify,
+}
+
+impl ConfigSection {
+    /// Returns the start of the lines about such a section. The section's name follows.
+    pub const fn prefix(self) -> &'static str {
+        match self {
+            Self::Service => "service ",
+            Self::Job => "job ",
+            Self::Schedule => "schedule ",
+            Self::Quota => "quota ",
+            Self::Notify => "notify ",
+        }
+    }
+
+    /// Parses the start of a line.
+    pub fn of_change(line: &str) -> Option<Self> {
+        let all = [Self::Service, Self::Job, Self::Schedule, Self::Quota, Self::Notify];
+        all.into_iter().find(|section| line.starts_with(section.prefix()))
+    }
+}
+
 /// Returns an error with the cause [`ErrorCause::UnknownTask`].
 pub fn task_not_found(id: impl fmt::Display) -> ApiError {
     ApiError::new(ApiErrorKind::NotFound, format!("task {id} not found"))
+}
+
+/// Like [`task_not_found`], for a task that retention may have purged. `state` is its final state, if that is still known.
+pub fn task_purged(id: impl fmt::Display, state: Option<TaskState>) -> ApiError {
+    let message = match state {
+        Some(state) => format!("task {id} was purged (see tasks.retention_*); its final state was {state}"),
+        None => format!(
+            "task {id} not found; it may have finished and been purged (see tasks.retention_* and \
+             taskd task list)"
+        ),
+    };
+    ApiError::new(ApiErrorKind::NotFound, message)
+}
+
+/// Replaces [`TOO_MANY_READS`] with the wording for users.
+pub fn reworded(message: &str) -> String {
+    message.replace(TOO_MANY_READS, TOO_MANY_READS_SHOWN)
 }
 
 /// Returns true if the attempt's handler postponed its task, which is not a failure.
@@ -61,6 +148,31 @@ pub fn rejoin_error(problem: &str) -> Option<&str> {
     Some(problem.strip_prefix(REJOINING).unwrap_or(problem)).filter(|error| !error.starts_with(NO_SESSION))
 }
 
+/// Returns the error without its [`UPGRADE_HINT`], or `None` if it does not report data of a later release.
+pub fn upgrade_error(problem: &str) -> Option<&str> {
+    problem.strip_suffix(UPGRADE_HINT)
+}
+
+/// Returns true if a workflow's progress message ends with [`SUSPENDED`].
+pub fn is_suspended(progress: &str) -> bool {
+    progress.ends_with(SUSPENDED)
+}
+
+/// Returns true if a command line is [`ACCEPT_ROLLBACK`], with any name for the binary.
+pub fn is_accept_rollback(line: &str) -> bool {
+    line.ends_with(ACCEPT_ROLLBACK.trim_start_matches("taskd "))
+}
+
+/// Returns true if a task's name starts with [`JOIN_PREFIX`].
+pub fn is_join_name(name: &str) -> bool {
+    name.starts_with(JOIN_PREFIX)
+}
+
+/// Returns true if a notice's subject is [`VARIOUS`].
+pub fn has_multiple_subjects(subject: &str) -> bool {
+    subject == VARIOUS
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,10 +183,30 @@ mod tests {
             ("node n1: too many reads of output at a time: ask again", Some(ErrorCause::TooManyReads)),
             ("task 1f was purged (see tasks.retention_*)", Some(ErrorCause::UnknownTask)),
             (&task_not_found("1f").message, Some(ErrorCause::UnknownTask)),
+            (&task_purged("1f", None).message, Some(ErrorCause::UnknownTask)),
+            (&task_purged("1f", Some(TaskState::Failed)).message, Some(ErrorCause::UnknownTask)),
             ("schedule nightly not found", None),
         ] {
             assert_eq!(ErrorCause::parse(message), cause, "{message}");
         }
         assert_eq!(["exit 3", "signal 9", "failed: exit 3"].map(is_exit_status), [true, true, false]);
+        assert_eq!(upgrade_error("format 9 is too new: upgrade this node"), Some("format 9 is too new"));
+        assert_eq!(["0 of 2 steps; suspended", "0 of 2 steps"].map(is_suspended), [true, false]);
+        let lines = [ACCEPT_ROLLBACK, "my-app cluster accept-rollback", "taskd cluster status"];
+        assert_eq!(lines.map(is_accept_rollback), [true, true, false]);
+    }
+
+    #[test]
+    fn advice_to_resume_has_the_released_text() {
+        for (advice, text) in [
+            (ResumeAdvice::StartOver, "; use taskd job resume --start-over"),
+            (ResumeAdvice::CurrentDefinition, "; use taskd job resume --current-definition"),
+        ] {
+            assert_eq!(advice.to_string(), text);
+            assert!(ResumeAdvice::is_in(&format!(
+                "step a failed: no workspace{advice}; 1 of 2 nodes succeeded"
+            )));
+        }
+        assert!(!ResumeAdvice::is_in("resume the run later, or use taskd job resume --start-over"));
     }
 }

@@ -26,7 +26,7 @@ pub use self::rules::{Condition, Dependency, Limit, Rules};
 pub use self::runs::{InvalidRunOptions, check_run_options};
 pub use self::usage::Usage;
 use crate::history::Steps;
-use crate::message::{EXIT, SIGNAL, SNOOZED};
+use crate::message::{EXIT, SIGNAL, SNOOZED, is_snoozed};
 use crate::operate::Said;
 use crate::progress::{Checkpoint, Progress};
 use crate::schedule::Origin;
@@ -351,7 +351,7 @@ impl fmt::Display for AttemptEnd {
             }
             Self::Cancelled => f.write_str("cancelled"),
             Self::Lost { reason } => write!(f, "lost: {reason}"),
-            Self::Failed { message } if message == SNOOZED => f.write_str(SNOOZED),
+            Self::Failed { .. } if is_snoozed(self) => f.write_str(SNOOZED),
             Self::Failed { message } => write!(f, "failed: {message}"),
             Self::Refused { message } => write!(f, "failed permanently: {message}"),
         }

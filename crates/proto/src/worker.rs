@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::job::StepOf;
+use crate::message::is_join_name;
 use crate::operate::Said;
 use crate::schedule::Origin;
 use crate::task::{TaskSpec, TaskState};
@@ -46,9 +47,7 @@ pub const JOIN_PREFIX: &str = "join for ";
 
 /// Returns true if the task is a join. Its dependents receive the results of its dependencies.
 pub fn is_join(spec: &TaskSpec) -> bool {
-    spec.kind == "noop"
-        && !spec.rules().after.is_empty()
-        && spec.name.as_deref().is_some_and(|name| name.starts_with(JOIN_PREFIX))
+    spec.kind == "noop" && !spec.rules().after.is_empty() && spec.name.as_deref().is_some_and(is_join_name)
 }
 
 /// A worker's session, as the node that authenticated the worker forwards it.

@@ -24,3 +24,20 @@ impl<'a> Loss<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_round_trip_through_the_released_text() {
+        for (loss, text) in [
+            (Loss::FenceExpired, "no leader renewed the node's permission to run attempts in time"),
+            (Loss::NodeFault("has no space"), "its node has no space"),
+        ] {
+            assert_eq!(loss.to_string(), text);
+            let end = AttemptEnd::Lost { reason: text.to_owned() };
+            assert_eq!(Loss::of(&end), Some(loss));
+        }
+    }
+}

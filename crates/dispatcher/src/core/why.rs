@@ -7,6 +7,7 @@ use clock::Instant;
 use proto::TaskId;
 use proto::api::Why;
 use proto::hint::Hint;
+use proto::message::ResumeAdvice;
 use proto::schedule::Origin;
 use proto::task::TaskState;
 use task_engine::{Explanation, Now, attribution, last_end, leftovers_clause, why_finished};
@@ -66,7 +67,7 @@ impl Core {
             hint = None;
         }
         // A plain retry does not help if the reason recommends an option.
-        hint.take_if(|hint| matches!(hint, Hint::Retry(_)) && reason.contains("; use taskd job resume --"));
+        hint.take_if(|hint| matches!(hint, Hint::Retry(_)) && ResumeAdvice::is_in(&reason));
         let remedy = hint.map(|hint| hint.to_string());
         let cancelled_dependents = (dependents > 0).then_some(dependents);
         Why { id: task.id(), state: task.state(), reason, remedy, cause, cancelled_dependents }

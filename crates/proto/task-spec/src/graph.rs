@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::TaskId;
 use proto::api::{Submission, Submitted};
+use proto::message::is_join_name;
 use proto::task::{Condition, Dependency, Rules, TaskSpec};
 use proto::worker::JOIN_PREFIX;
 
@@ -200,7 +201,7 @@ fn item(node: Node, ids: &[TaskId]) -> Item {
         submission.spec.rules.get_or_insert_default().after = after.collect();
     }
     // A name with the prefix of joins would make the leader treat the task as one.
-    let default_name = name.as_deref().filter(|name| !name.is_empty() && !name.starts_with(JOIN_PREFIX));
+    let default_name = name.as_deref().filter(|name| !name.is_empty() && !is_join_name(name));
     if let (None, Some(name)) = (&submission.spec.name, default_name) {
         submission.spec.name = Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned());
     }

@@ -48,12 +48,7 @@ pub struct Rollback {
 
 impl Rollback {
     /// The command that accepts the loss.
-    pub const COMMAND: &str = "taskd cluster accept-rollback";
-
-    /// Returns true if `line` is [`Self::COMMAND`], with any name for the binary.
-    pub fn is_command(line: &str) -> bool {
-        line.ends_with(Self::COMMAND.trim_start_matches("taskd "))
-    }
+    pub const COMMAND: &str = proto::message::ACCEPT_ROLLBACK;
 
     /// The prefix of every description of a rollback.
     pub const PROBLEM: &str = "the cluster's state was rolled back";

@@ -5,6 +5,7 @@ use std::io;
 use clock::SharedClock;
 use proto::AttemptId;
 use proto::job::Workspace;
+use proto::message::ResumeAdvice;
 use proto::task::AttemptEnd;
 
 use super::Shims;
@@ -37,12 +38,13 @@ pub(super) fn rejected(shims: &Shims, attempt: AttemptId, error: OpenError, cloc
     let node = &shims.node;
     let message = match error {
         OpenError::Gone => format!(
-            "the run's workspace no longer exists on {node}, because it was deleted or removed to free space; use taskd job \
-             resume --start-over"
+            "the run's workspace no longer exists on {node}, because it was deleted or removed to free space{}",
+            ResumeAdvice::StartOver
         ),
         OpenError::Outdated => format!(
             "the run's workspace on {node} lacks the changes of an earlier step, because it was restored from an older \
-             snapshot or backup; use taskd job resume --start-over"
+             snapshot or backup{}",
+            ResumeAdvice::StartOver
         ),
         OpenError::NoAccessLists => {
             format!(

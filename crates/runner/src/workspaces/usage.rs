@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use proto::AttemptId;
+use proto::message::ResumeAdvice;
 use removal::Directory;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, fsync, openat, statat, syncfs};
 use serde::{Deserialize, Serialize};
@@ -39,9 +40,9 @@ impl WorkspaceDir {
             format!("the workspace has more than {DEPTH_MAX} levels of directories")
         } else {
             format!(
-                "the workspace exceeds its limit of {} MiB; use taskd job resume --current-definition after raising \
-                 the job's workspace size",
-                bytes_max >> 20
+                "the workspace exceeds its limit of {} MiB{} after raising the job's workspace size",
+                bytes_max >> 20,
+                ResumeAdvice::CurrentDefinition
             )
         })
     }

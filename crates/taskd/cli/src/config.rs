@@ -12,6 +12,7 @@ use coord::LeaseTiming;
 use node::config::Coordination;
 use proto::api::ApiErrorKind;
 use proto::config::ConfigChange;
+use proto::message::ConfigSection;
 use proto::operate::QuotaView;
 use proto::schedule::ScheduleView;
 use proto::vip::{Applied, ConfigText};
@@ -192,16 +193,18 @@ pub(super) async fn apply(client: &Client, output: Output, args: &ApplyArgs) -> 
     )?;
     warn(output, &applied.warnings);
     say_pending(output, applied.pending.as_deref());
-    let concerns = |what: &str| applied.changes.iter().any(|change| change.starts_with(what));
+    let concerns =
+        |section| applied.changes.iter().any(|change| ConfigSection::of_change(change) == Some(section));
     if !output.is_json() && !applied.changes.is_empty() && output::progress_is_seen() {
         let lists = [
-            ("service ", "taskd vip list"),
-            ("job ", "taskd job list"),
-            ("schedule ", "taskd schedule list"),
-            ("quota ", "taskd quota list"),
-            ("notify ", "taskd notify list"),
+            (ConfigSection::Service, "taskd vip list"),
+            (ConfigSection::Job, "taskd job list"),
+            (ConfigSection::Schedule, "taskd schedule list"),
+            (ConfigSection::Quota, "taskd quota list"),
+            (ConfigSection::Notify, "taskd notify list"),
         ];
-        let lists = lists.iter().filter(|(what, _)| concerns(what)).map(|(_, list)| (*list).to_owned());
+        let lists =
+            lists.iter().filter(|(section, _)| concerns(*section)).map(|(_, list)| (*list).to_owned());
         output::say(&format!("check the result with {}", and(&lists.collect::<Vec<_>>())));
     }
     Ok(Exit::Ok)

@@ -4,7 +4,7 @@ use std::io;
 
 use client::CallError;
 use proto::api::{ApiError, ApiErrorKind};
-use proto::message::{ErrorCause, TOO_MANY_READS, TOO_MANY_READS_SHOWN};
+use proto::message::{ErrorCause, reworded};
 
 use crate::exit::Exit;
 use crate::own_unit::start_advice;
@@ -100,11 +100,6 @@ impl From<ApiError> for Failure {
         };
         Self::new(exit, reworded(&error.message))
     }
-}
-
-/// Replaces the text that nodes match on, and therefore cannot change, with the wording for users.
-pub(super) fn reworded(message: &str) -> String {
-    message.replace(TOO_MANY_READS, TOO_MANY_READS_SHOWN)
 }
 
 /// Converts an error from writing to stdout. Do not use this for other I/O errors, because the message mentions stdout.

@@ -6,13 +6,14 @@ use client::{CallError, Client};
 use clock::Backoff;
 use proto::api::ApiErrorKind;
 use proto::job::is_run;
+use proto::message::reworded;
 use proto::runner::OutputChunk;
 use proto::task::{AttemptEnd, TaskState, TaskView};
 use proto::{NodeId, TaskId};
 use tokio::time::Instant;
 
 use super::args::LogsArgs;
-use super::failure::{Failure, reworded};
+use super::failure::Failure;
 use super::outage::{Outage, is_transient};
 use super::output::{self, Output, raw};
 use super::prefix::Prefix;

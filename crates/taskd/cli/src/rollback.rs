@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::Client;
+use proto::message::is_accept_rollback;
 use proto::rollback::AcceptRollback;
 use proto::status::{Health, LeaderStatus};
 use tokio::time::{Instant, sleep};
@@ -81,7 +82,7 @@ async fn resumed(client: &Client, within: Duration) -> Result<LeaderStatus, Fail
     loop {
         let status = client.status().await;
         let command = status.as_ref().ok().and_then(|status| status.command.as_ref());
-        let needs_acceptance = command.is_some_and(|command| quorum::Rollback::is_command(&command.line));
+        let needs_acceptance = command.is_some_and(|command| is_accept_rollback(&command.line));
         unaccepted = if needs_acceptance { unaccepted + 1 } else { 0 };
         if unaccepted > UNACCEPTED_MAX {
             return Err(Failure::new(

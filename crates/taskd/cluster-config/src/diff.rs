@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use proto::config::{PlannedSchedule, PresentWorkload, Workload};
 use proto::job::Job;
+use proto::message::ConfigSection;
 use proto::notify::Route;
 
 use crate::write::{Entry, entries, job_entries, limits, param_entries, route_entries, step_entries};
@@ -15,7 +16,7 @@ use crate::write::{Entry, entries, job_entries, limits, param_entries, route_ent
 /// The lines use the file's key names. They omit values that may be confidential, such as those of environment variables, because
 /// they often appear in CI logs.
 pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
-    let mut lines = sections("job ", &present.jobs, &new.jobs, job_changes);
+    let mut lines = sections(ConfigSection::Job.prefix(), &present.jobs, &new.jobs, job_changes);
     let configured = present.schedules.iter().filter(|(_, schedule)| schedule.configured);
     let names: BTreeSet<_> = configured.map(|(name, _)| name).chain(new.schedules.keys()).collect();
     for name in names {
@@ -37,7 +38,8 @@ pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
                 }
             }
         }
-        lines.extend(changes.into_iter().map(|what| format!("schedule {name}: {what}")));
+        let prefix = ConfigSection::Schedule.prefix();
+        lines.extend(changes.into_iter().map(|what| format!("{prefix}{name}: {what}")));
     }
     let configured = present.quotas.iter().filter(|(_, quota)| quota.configured);
     let kinds: BTreeSet<_> = configured.map(|(kind, _)| kind).chain(new.quotas.keys()).collect();
@@ -56,9 +58,10 @@ pub fn diff(present: &PresentWorkload, new: &Workload) -> Vec<String> {
                 changes.extend(compare(&before, &limits(quota), old.is_none()));
             }
         }
-        lines.extend(changes.into_iter().map(|what| format!("quota {kind}: {what}")));
+        let prefix = ConfigSection::Quota.prefix();
+        lines.extend(changes.into_iter().map(|what| format!("{prefix}{kind}: {what}")));
     }
-    lines.extend(sections("notify ", &present.routes, &new.routes, route_changes));
+    lines.extend(sections(ConfigSection::Notify.prefix(), &present.routes, &new.routes, route_changes));
     lines
 }
 
@@ -161,4 +164,15 @@ fn compare(before: &[Entry], after: &[Entry], new: bool) -> Vec<String> {
         });
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_a_service_is_recognized() {
+        let change = vip::config::Change { service: "web".parse().unwrap(), what: "new".to_owned() };
+        assert_eq!(ConfigSection::of_change(&change.to_string()), Some(ConfigSection::Service));
+    }
 }

@@ -1,7 +1,7 @@
 //! Describes the local node's condition if it is not running normally, with a hint.
 
 use proto::finding::Advice;
-use proto::message::{UPGRADE_HINT, rejoin_error};
+use proto::message::{rejoin_error, upgrade_error};
 use proto::status::{Condition, ConditionKind, CoordinationKind, ServerState, ServerStatus};
 use text::{and, in_parentheses};
 
@@ -178,7 +178,7 @@ pub(crate) fn own_condition(input: &StatusInput) -> Option<Condition> {
         );
     }
     let trouble = own.trouble.as_ref().filter(|_| input.is_connected())?;
-    let (words, remedy) = match trouble.strip_suffix(UPGRADE_HINT) {
+    let (words, remedy) = match upgrade_error(trouble) {
         Some(words) => (words, Some("upgrade taskd".to_owned())),
         None => (trouble.as_str(), None),
     };

@@ -3,8 +3,7 @@
 use proto::NodeId;
 use proto::status::Condition;
 
-use crate::message::advises_waiting;
-use crate::phrases::about;
+use crate::message::{about, advises_waiting};
 use crate::remedy::Remedy;
 
 /// A problem of the cluster, and a hint for solving it.

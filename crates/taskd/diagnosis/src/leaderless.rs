@@ -10,7 +10,8 @@ use crate::condition::own_condition;
 use crate::finding::{Finding, of_member, on};
 use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work};
 use crate::members::UNREACHABLE;
-use crate::phrases::{about, failed_terms, name, span};
+use crate::message::about;
+use crate::phrases::{failed_terms, name, span};
 use crate::remedy::Remedy;
 
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.

@@ -3,8 +3,8 @@
 use proto::status::{ClusterStatus, Condition, ConditionKind, Health, LeaderStatus, MemberStatus};
 
 use crate::input::StatusInput;
-use crate::message::{MemberNote, MemberRole, reported_by, sessionless_nodes};
-use crate::phrases::{about, apart, clock_of};
+use crate::message::{MemberNote, MemberRole, about, reported_by, sessionless_nodes};
+use crate::phrases::{apart, clock_of};
 
 /// The phase shown for a member that does not respond.
 pub(crate) const UNREACHABLE: &str = "unreachable";

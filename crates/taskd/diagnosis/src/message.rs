@@ -68,3 +68,14 @@ pub(crate) fn reported_by(node: &NodeId, problem: &str) -> String {
     let rest = problem.strip_prefix("this node");
     rest.map_or_else(|| format!("{problem} (reported by {node})"), |rest| format!("{node}{rest}"))
 }
+
+/// Replaces "it" or "its" at the start of a clause by the node's name: "its runner boots" becomes "n2's runner boots".
+pub(crate) fn about(node: &str, clause: &str) -> String {
+    if let Some(rest) = clause.strip_prefix("it ") {
+        format!("{node} {rest}")
+    } else if let Some(rest) = clause.strip_prefix("its ") {
+        format!("{node}'s {rest}")
+    } else {
+        format!("{node}: {clause}")
+    }
+}

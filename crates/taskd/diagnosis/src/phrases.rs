@@ -47,17 +47,6 @@ pub(crate) const fn name(service: &Service) -> &'static str {
     }
 }
 
-/// Replaces "it" or "its" at the start of a clause by the node's name: "its runner boots" becomes "n2's runner boots".
-pub(crate) fn about(node: &str, clause: &str) -> String {
-    if let Some(rest) = clause.strip_prefix("it ") {
-        format!("{node} {rest}")
-    } else if let Some(rest) = clause.strip_prefix("its ") {
-        format!("{node}'s {rest}")
-    } else {
-        format!("{node}: {clause}")
-    }
-}
-
 /// Formats the servers' states: "10.0.0.1:2181 refuses connections; …". The result is empty if none was queried.
 pub(crate) fn servers(service: &Service) -> String {
     let mut groups: Vec<(ServerState, Vec<String>)> = Vec::new();

@@ -38,6 +38,11 @@ impl<'a> Note<'a> {
             _ => text.strip_prefix(LOST).map(Self::Lost),
         }
     }
+
+    /// Returns true if the tenure was lost because another node has acquired the service.
+    pub(crate) fn is_superseded(self) -> bool {
+        self == Self::Lost(SUPERSEDED)
+    }
 }
 
 impl fmt::Display for Note<'_> {
@@ -49,5 +54,19 @@ impl fmt::Display for Note<'_> {
             Self::Lapsed => f.write_str(LAPSED),
             Self::Lost(why) => write!(f, "{LOST}{why}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_round_trip_through_their_text() {
+        for note in [Note::Holding, Note::Promised, Note::Denied("x"), Note::Lapsed, Note::Lost("x")] {
+            assert_eq!(Note::parse(&note.to_string()), Some(note));
+        }
+        let released = "lost the service: another node has acquired it since";
+        assert!(Note::parse(released).is_some_and(Note::is_superseded));
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn is_superseded(input: &StatusInput<'_>) -> bool {
     !view.connected
         && input.documents.holder.as_ref().is_some_and(|holder| holder.node == view.node)
         && input.local(&view.node).is_some_and(|own| own.phase == LocalPhase::Idle)
-        && notes.find(|note| matches!(note, Note::Lost(_))) == Some(Note::Lost(SUPERSEDED))
+        && notes.find(|note| matches!(note, Note::Lost(_))).is_some_and(Note::is_superseded)
 }
 
 /// Explains the state of a service if failsafe mode determines it.

@@ -22,6 +22,7 @@
 //! nodes ahead of it, so that a flapping health check causes no write.
 
 pub(crate) mod priority;
+mod reason;
 mod table;
 mod why;
 
@@ -37,38 +38,11 @@ use proto::vip::{Backend, Drained, NodeReport, ServiceName};
 
 use crate::config::Config;
 
+pub(crate) use self::reason::{NO_ELIGIBLE_NODE, Reason};
+
 /// Upper bound on the nodes that the leader lists for a service. If none of the listed nodes can take the service, the leader
 /// lists others.
 pub const NAMED_MAX: usize = 16;
-
-/// Prefix of the leader's reason if no node can hold a service. It is stored, and nodes of every release match on it.
-const NOBODY: &str = "nobody can have it";
-
-/// Displayed in place of [`NOBODY`].
-pub(crate) const NO_ELIGIBLE_NODE: &str = "no eligible node";
-
-/// The leader's stored reason for an assignment. `Display` prints it for operators.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Reason<'a> {
-    /// No node can hold the service. The text lists the obstacles after a colon.
-    NoEligibleNode(&'a str),
-    Other(&'a str),
-}
-
-impl<'a> Reason<'a> {
-    pub(crate) fn parse(stored: &'a str) -> Self {
-        stored.strip_prefix(NOBODY).map_or(Self::Other(stored), Self::NoEligibleNode)
-    }
-}
-
-impl std::fmt::Display for Reason<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::NoEligibleNode(obstacles) => write!(f, "{NO_ELIGIBLE_NODE}{obstacles}"),
-            Self::Other(reason) => f.write_str(reason),
-        }
-    }
-}
 
 /// The inputs for choosing nodes for services.
 #[derive(Clone, Copy, Debug)]

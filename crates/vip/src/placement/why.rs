@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use proto::NodeId;
 
+use super::reason::NOBODY;
 use super::table::{Origin, PlacementTable, Row};
-use super::{NOBODY, Obstacle, obstacle};
+use super::{Obstacle, obstacle};
 use crate::config::Service;
 
 /// Explains why a preferred node was not chosen: an operator released the service from it while another node could take it.

@@ -4,6 +4,7 @@ use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
 use proto::hint::Hint;
 use proto::job::{RunView, StepDependency, StepOutline, StepState, StepView};
+use proto::message::{SUSPENDED, is_suspended};
 use proto::progress::Progress;
 use proto::task::{Condition, TaskState};
 use task_engine::{Engine, Explanation, Now, last_end};
@@ -18,9 +19,6 @@ use super::{Workflows, growth};
 use crate::Runs;
 use crate::gates::why_gate;
 use crate::views::{step_task, why_open_step};
-
-/// The suffix of the progress message of a workflow whose decision keeps failing.
-const SUSPENDED: &str = "; suspended";
 
 /// Number of dependencies in one view, which keeps it within a frame.
 const DEPENDENCIES_MAX: usize = 10_000;
@@ -46,7 +44,7 @@ pub(super) fn progress(history: &History<'_>) -> Progress {
 }
 
 pub(super) fn shows_suspension(run: &Task) -> bool {
-    run.progress().and_then(|it| it.message.as_ref()).is_some_and(|message| message.ends_with(SUSPENDED))
+    run.progress().and_then(|it| it.message.as_deref()).is_some_and(is_suspended)
 }
 
 fn suspending<'a>(history: &History<'a>) -> Option<&'a Task> {

@@ -40,16 +40,7 @@ impl Database {
         match (range.next(), range.next()) {
             (None, _) => {
                 let purged = self.state_of(TaskId::from_u128(first)).filter(|_| free == 0);
-                let message = match purged {
-                    Some(state) => format!(
-                        "task {digits} was purged (see tasks.retention_*); its final state was {state}"
-                    ),
-                    None => format!(
-                        "task {digits} not found; it may have finished and been purged (see \
-                         tasks.retention_* and taskd task list)"
-                    ),
-                };
-                Err(ApiError::new(ApiErrorKind::NotFound, message))
+                Err(proto::message::task_purged(&digits, purged))
             }
             (Some(task), None) => Ok(task),
             (Some(first), Some(second)) => Err(ApiError::new(

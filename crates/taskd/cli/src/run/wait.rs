@@ -6,7 +6,9 @@ use std::time::Duration;
 use client::{Client, JobCalls as _};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use proto::TaskId;
+use proto::hint::Hint;
 use proto::job::{RunQuery, RunView, StepState, StepTask, StepView};
+use proto::message::ResumeAdvice;
 use proto::task::{TaskState, TaskView};
 
 use super::logs::{self, Selection};
@@ -88,10 +90,8 @@ pub(crate) async fn conclude(client: &Client, run: &RunView, with_output: bool) 
     let reason = run.task.note.as_ref().map(|note| format!(": {}", output::clean(note)));
     output::say(&format!("\ntaskd: run {id} {state}{}", reason.unwrap_or_default()));
     // A plain retry does not help if the reason recommends an option.
-    if !run.task.archived
-        && !run.task.note.as_ref().is_some_and(|note| note.contains("; use taskd job resume --"))
-    {
-        output::say(&format!("hint: to resume it, run taskd task retry {id}"));
+    if !run.task.archived && !run.task.note.as_deref().is_some_and(ResumeAdvice::is_in) {
+        output::say(&format!("hint: to resume it, run {}", Hint::Retry(id)));
     }
     exit
 }
