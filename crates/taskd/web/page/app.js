@@ -6,6 +6,7 @@ import { notice, status, top } from "./frame.js";
 import { job, jobs } from "./jobs.js";
 import "./keys.js";
 import { listen } from "./live.js";
+import { splitSummary } from "./messages.js";
 import "./orders.js";
 import { overview } from "./overview.js";
 import { patch, search } from "./rows.js";
@@ -43,7 +44,7 @@ painter(() => {
 function say(sentence) {
   const words = (text) => text.replace(/\d+/g, "");
   if (words(sentence) !== words($("said").textContent)) $("said").textContent = sentence;
-  const [health] = /^[A-Z ]+[A-Z]\b/.exec(sentence) ?? [""];
+  const [health] = splitSummary(sentence) ?? [""];
   document.title = [health.toLowerCase(), s.status?.answered_by, "taskd"].filter(Boolean).join(" · ");
 }
 

@@ -2,7 +2,8 @@
 import { Decoder } from "./ansi.js";
 import { now } from "./api.js";
 import { searchField } from "./find.js";
-import { bytes, clock, end, precise, snoozed, span, succeeded } from "./format.js";
+import { bytes, clock, end, precise, span, succeeded } from "./format.js";
+import { snoozed } from "./messages.js";
 import { partialRemark } from "./output.js";
 import { bar, head, last, named } from "./parts.js";
 import { delegated, granted, s } from "./store.js";

@@ -2,6 +2,7 @@
 import { plain } from "./ansi.js";
 import { get, now } from "./api.js";
 import { title } from "./format.js";
+import { isRequeued } from "./messages.js";
 import { delegated, draw, s } from "./store.js";
 import { BAD } from "./states.js";
 
@@ -149,7 +150,7 @@ export function changed(change) {
 }
 
 /** That a task was submitted and runs is told thousands of times a day, and hides the rest. */
-const isNews = ({ task, state, words }) => !task || !["scheduled", "blocked", "queued", "running"].includes(state) || / again/.test(words);
+const isNews = ({ task, state, words }) => !task || !["scheduled", "blocked", "queued", "running"].includes(state) || isRequeued(words);
 
 /** Changes and what stood for them before: a task's end is told once. */
 function remember(changes) {

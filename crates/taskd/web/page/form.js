@@ -1,5 +1,6 @@
 // The form that starts a run. Its fields are generated from the job's parameters.
 import { part, post } from "./api.js";
+import { rejectedParameter } from "./messages.js";
 import { tell } from "./orders.js";
 import { factList, named, toTask } from "./parts.js";
 import { sign } from "./states.js";
@@ -57,7 +58,7 @@ async function submit(event, job) {
     if (s.form === form) location.hash = toTask(id);
   } catch (error) {
     const { status, message } = /** @type {Problem} */ (error);
-    const name = status === 400 && /\bparameter "?([a-z]\w*)/.exec(message)?.[1];
+    const name = status === 400 && rejectedParameter(message);
     const param = job.params.find((one) => one.name === name);
     const problem = status === 0 || status === 504 ? "No response was received. Submit the form again; this cannot start a second run." : message;
     Object.assign(form, { busy: false, problem, invalid: param?.name ?? "" });

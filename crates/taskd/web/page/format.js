@@ -1,4 +1,6 @@
 // Times and numbers for people.
+import { snoozed } from "./messages.js";
+
 const DAY = 86_400_000;
 
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -87,9 +89,6 @@ export function end(how) {
 }
 
 export const succeeded = (how) => how?.exited?.code === 0;
-
-/** Returns true if the attempt's handler postponed its task. The API reports this as a failure with a fixed message. */
-export const snoozed = (how) => how?.failed?.message === "snoozed; does not count toward the attempt limit";
 
 /** @type {(cron?: string) => boolean} */
 export const isReboot = (cron = "") => /^\s*@reboot/i.test(cron);

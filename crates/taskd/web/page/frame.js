@@ -1,6 +1,7 @@
 // What stands on every page: the top line, the status sentence, and what became of the last order.
 import { now } from "./api.js";
 import { clock, plural, span, zone } from "./format.js";
+import { splitSummary } from "./messages.js";
 import { copy, named, toTask } from "./parts.js";
 import { state, tone } from "./states.js";
 import { delegated, s, staleSince } from "./store.js";
@@ -33,7 +34,7 @@ export function status() {
   if (!s.status && !s.lost) return html`<div class="sentence"><p>Loading…</p></div>`;
   const { health, summary, remedy, command, findings = [] } = s.lost ? noAnswer() : s.status;
   const known = s.status && staleSince();
-  const [, word, rest] = /^([A-Z ]*[A-Z])\b(.*)$/s.exec(summary) ?? [null, health.replace("_", " "), `: ${summary}`];
+  const [word, rest] = splitSummary(summary) ?? [health.replace("_", " "), `: ${summary}`];
   return html`<div class="sentence ${tone(health)} ${s.view ? "brief" : ""}">
     <p id="sentence">${state(health, word)}${named(rest)}</p>
     ${findings.length > 1 ? findings.map(finding) : remedy ? html`<p class="remedy">${fix(remedy, command)}</p>` : nothing}

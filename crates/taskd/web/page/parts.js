@@ -1,5 +1,6 @@
 // Small pieces that several views share.
 import { count, end, isRun, moment } from "./format.js";
+import { capitalized, isCommand } from "./messages.js";
 import { led, may, s } from "./store.js";
 import { html, nothing as none, svg } from "./vendor/lit-html.js";
 
@@ -69,17 +70,14 @@ export const progress = ({ percent, message }) => html`${percent === undefined |
 /** How a task ended, behind its state: " after 3 attempts with exit 1: No space left on device". */
 export function ended({ attempts, attempt_count, note }, tail) {
   const tries = attempt_count > 1 ? ` after ${count(attempt_count)} attempts` : "";
-  const how = end(attempts.findLast((attempt) => attempt.end)?.end) || note || "";
-  const exit = /^(exit|signal) /.test(how);
-  const more = exit ? tail : how.replace(/^failed(?: permanently)?: |^timed out$/, "");
-  return named(`${tries}${exit ? ` with ${how}` : ""}${more ? `: ${more}` : ""}`);
+  const how = attempts.findLast((attempt) => attempt.end)?.end;
+  const exit = how?.exited ?? how?.signaled;
+  const more = exit ? tail : how === "timed_out" ? "" : how ? ((how.failed ?? how.refused)?.message ?? end(how)) : note;
+  return named(`${tries}${exit ? ` with ${end(how)}` : ""}${more ? `: ${more}` : ""}`);
 }
 
-/** Begins a sentence, unless it begins with a name. */
-const begun = (text) => text.replace(/^(step|its?|the|an?|all|no|every|attempt|task|node|lock|limit|quota|per-node|dependency|waiting|scheduled|checking|cancellation|held|acquired|placement|removed|disabled|state|cannot) /, ([first, ...rest]) => first.toUpperCase() + rest.join(""));
-
 /** A reason and its remedy, which is a command or words. */
-export const advice = (reason, remedy) => html`${named(begun(reason))}${!remedy ? none : html`. <b>Hint:</b> ${/^taskd /.test(remedy) ? copy(remedy) : named(remedy)}`}`;
+export const advice = (reason, remedy) => html`${named(capitalized(reason))}${!remedy ? none : html`. <b>Hint:</b> ${isCommand(remedy) ? copy(remedy) : named(remedy)}`}`;
 
 const ROWS_MAX = 12;
 

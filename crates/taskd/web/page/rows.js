@@ -28,6 +28,9 @@ export const found = {
   anchor: "", // the row that was selected last, from which a range begins
 };
 
+/** Describes how an attempt ended. A failure needs only its message, because the row shows the state. */
+const outcome = (how) => how?.failed?.message ?? end(how);
+
 /** What a row shows; the whole task would fill the memory at a hundred thousand rows. */
 const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finished_ms, progress, note, run_started_ms, acknowledged, archived, params }) => ({
   id, state, submitted_ms, finished_ms, progress, archived, params,
@@ -39,7 +42,7 @@ const brief = ({ id, spec, state, attempts, attempt_count, submitted_ms, finishe
   node: attempts.at(-1)?.node,
   tries: attempt_count,
   began: run_started_ms ?? attempts[0]?.started_ms ?? attempts[0]?.assigned_ms,
-  end: end(attempts.findLast((attempt) => attempt.end)?.end).replace(/^failed: /, "") || note || "",
+  end: outcome(attempts.findLast((attempt) => attempt.end)?.end) || note || "",
 });
 
 const conditions = ({ q, state, node, kind, schedule, job, run }) => ({ name: q, state, node, kind, schedule, job, run });

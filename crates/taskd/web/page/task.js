@@ -5,6 +5,7 @@ import { reads, seek } from "./cluster.js";
 import { again, command, quote } from "./command.js";
 import { clock, duration, isReboot, isRun, moment, plural, span, title, when } from "./format.js";
 import { approvalFacts, openSignals } from "./gates.js";
+import { isRunAction, splitSuspensionHint } from "./messages.js";
 import { show } from "./output.js";
 import { advice, archivedTag, copy, factList, loading, named, nothing as empty, order, progress, retry, toHistory, toJob, toSchedule, toStep, toTask, toTasks } from "./parts.js";
 import { operatorActions } from "./resume.js";
@@ -31,7 +32,7 @@ export function task() {
   const { id, spec } = view;
   const run = isRun(spec);
   // The page of a run already offers what these commands do.
-  const redundant = run && /^taskd (job status \w+|task retry \w+|task signal .+)$/.test(why.remedy ?? "");
+  const redundant = run && isRunAction(why.remedy ?? "");
   return html`<article data-id=${id}>
     <header>
       <h1 tabindex="-1"><small>${spec.rules?.workflow ? "Workflow" : run ? "Run" : spec.rules?.step ? "Step" : "Task"}</small> ${named(called(view))}</h1> ${state(isSuspended() ? "suspended" : view.state)} ${view.archived ? archivedTag : nothing}
@@ -74,7 +75,7 @@ const hasHiddenParams = () => s.job?.params?.length > 0 && Object.keys(s.run?.pa
 
 /** The hint names the task that has the traceback. */
 function suspension({ reason = "", remedy = "" }) {
-  const [, hint, decision] = /^(.*?)(?:; see taskd task show (\w+))?$/s.exec(remedy);
+  const { hint, decision } = splitSuspensionHint(remedy);
   return html`<div class="gate approval"><p>${advice(reason, hint)}</p>
     ${decision ? html`<span class="acts"><a class="button" href=${toTask(decision)}>View the error</a></span>` : nothing}</div>`;
 }

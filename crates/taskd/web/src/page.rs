@@ -47,6 +47,7 @@ files![
     "keys.js",
     "layout.js",
     "live.js",
+    "messages.js",
     "orders.js",
     "output.js",
     "overview.js",
@@ -114,6 +115,10 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
+    use proto::TaskId;
+    use proto::hint::Hint;
+    use proto::message::SNOOZED;
+
     use super::*;
 
     #[test]
@@ -135,5 +140,21 @@ mod tests {
         there.sort();
         served.sort();
         assert_eq!(served, there);
+    }
+
+    #[test]
+    fn the_page_parses_the_texts_that_the_server_prints() {
+        let script = include_str!("../page/messages.js");
+        let id = TaskId::from_u128(1);
+        for (text, part) in [
+            (SNOOZED.to_owned(), SNOOZED),
+            (Hint::JobStatus(id).to_string(), "job status "),
+            (Hint::Retry(id).to_string(), "task retry "),
+            (Hint::Signal { gate: id, name: None }.to_string(), "task signal "),
+            (Hint::FixWorkflow(id).to_string(), "; see taskd task show "),
+            (Hint::UpgradeWorkers(id).to_string(), "; see taskd task show "),
+        ] {
+            assert!(text.contains(part) && script.contains(part), "{part:?} in {text:?}");
+        }
     }
 }

@@ -41,7 +41,6 @@ declare module "*/format.js" {
   export function moment(ms: number): string;
   export function plural(number: number, word: string, words?: string): string;
   export function precise(ms: number): string;
-  export function snoozed(how: AttemptEnd): boolean;
   export function span(ms: number): string;
   export function succeeded(how: AttemptEnd): boolean;
   export function when(ms: number, now: number): string;

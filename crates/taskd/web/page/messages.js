@@ -1,0 +1,44 @@
+// Parses messages of the server whose meaning has no field in the API. No other module depends on their wording.
+
+const SNOOZED = "snoozed; does not count toward the attempt limit";
+
+/** The first words of a reason that are not names. */
+const COMMON_WORD = /^(step|its?|the|an?|all|no|every|attempt|task|node|lock|limit|quota|per-node|dependency|waiting|scheduled|checking|cancellation|held|acquired|placement|removed|disabled|state|cannot) /;
+
+/** Returns true if the attempt's handler postponed its task. The API reports this as a failure with a fixed message.
+ * @type {(how: AttemptEnd) => boolean} */
+export const snoozed = (how) => /** @type {{ failed?: { message: string } } | undefined} */ (how)?.failed?.message === SNOOZED;
+
+/** Returns true if the message of an event reports that a task has returned to the queue.
+ * @type {(message: string) => boolean} */
+export const isRequeued = (message) => / again/.test(message);
+
+/** Returns the name of the parameter that an error rejects, if it names one.
+ * @type {(message: string) => string | undefined} */
+export const rejectedParameter = (message) => /\bparameter "?([a-z]\w*)/.exec(message)?.[1];
+
+/** Splits a summary of the cluster status after the uppercase words that name its health. Returns null if it has none.
+ * @type {(summary: string) => [health: string, rest: string] | null} */
+export function splitSummary(summary) {
+  const [health] = /^[A-Z ]+[A-Z]\b/.exec(summary) ?? [];
+  return health ? [health, summary.slice(health.length)] : null;
+}
+
+/** Capitalizes a reason, unless it starts with a name.
+ * @type {(reason: string) => string} */
+export const capitalized = (reason) => reason.replace(COMMON_WORD, (word) => word.charAt(0).toUpperCase() + word.slice(1));
+
+/** Returns true if a hint is a command, and not a sentence.
+ * @type {(hint: string) => boolean} */
+export const isCommand = (hint) => hint.startsWith("taskd ");
+
+/** Returns true if a hint shows, retries or signals a run.
+ * @type {(hint: string) => boolean} */
+export const isRunAction = (hint) => /^taskd (job status \w+|task retry \w+|task signal .+)$/.test(hint);
+
+/** Splits the hint for a suspended workflow into its advice and the ID of the task that has the traceback.
+ * @type {(hint: string) => { hint: string, decision: string | undefined }} */
+export function splitSuspensionHint(hint) {
+  const found = /; see taskd task show (\w+)$/.exec(hint);
+  return { hint: hint.slice(0, found?.index), decision: found?.[1] };
+}
