@@ -9,7 +9,7 @@ import { RequestError } from "../errors.js";
 import type { TaskResult } from "../protocol.js";
 import { backoffMs } from "../time.js";
 import { Delivery } from "./delivery.js";
-import { type Found, isPending, type Table, UNCANCELLED, UNKNOWN } from "./table.js";
+import { type Found, isOutcomeUnknown, isPending, type Table } from "./table.js";
 
 const TASK_PATH = /^\/v1\/tasks\/([0-9a-f]{32})(\/cancel|\/signals\/.+)?$/;
 
@@ -151,8 +151,7 @@ export class Router {
 /** Describes a row like a task. */
 function viewOf({ id, state, error }: Found): TaskResult {
   // Discarding such a row does not change its outcome.
-  if (error?.startsWith(UNKNOWN) || error?.startsWith(UNCANCELLED))
-    return { id, state: "failed", error: { message: error } };
+  if (error && isOutcomeUnknown(error)) return { id, state: "failed", error: { message: error } };
   if (state === "invalid")
     return { id, state: "failed", error: { message: `the outbox could not submit the task: ${error}` } };
   if (state === "cancelled") return { id, state, error: { message: "the task was cancelled in the outbox" } };

@@ -366,6 +366,11 @@ export function isPending({ state }: Found): boolean {
   return state === "scheduled" || state === "ready";
 }
 
+/** Returns true if a row's stored error states that its task may run. */
+export function isOutcomeUnknown(error: string): boolean {
+  return error.startsWith(UNKNOWN) || error.startsWith(UNCANCELLED);
+}
+
 function msSince(time: string): string {
   return `(1000 * extract(epoch FROM ${NOW} - ${time}))::float8`;
 }

@@ -8,6 +8,11 @@ import { RUNTIME, type Runtime } from "../runtime.js";
 /** A mistake in the command line or the app, for which a stack trace would not help. */
 export class LoadError extends Error {}
 
+/** Returns true if the output of a process that failed in `loadApp` indicates broken code. */
+export function isCodeError(output: string): boolean {
+  return /SyntaxError|ReferenceError|Cannot find (module|package)|does not exist|exports no App/.test(output);
+}
+
 interface AppLike {
   [RUNTIME](): Runtime;
 }

@@ -2,6 +2,7 @@
 
 import type { Description } from "../runtime.js";
 import { backoffMs } from "../time.js";
+import { isCodeError } from "./load.js";
 import { log } from "./log.js";
 import { HandlerProcess, type ProcessListener, type ProcessOptions } from "./process.js";
 
@@ -23,7 +24,6 @@ const FAILURE_GAP_MS = 120_000;
 /** The time for which processes take turns before an extra one is tried again. */
 const SERIAL_MS = 300_000;
 const LOCK_ERROR = /(\b|_)E?LOCK(ED|FILE)?\b/i;
-const CODE_ERROR = /SyntaxError|ReferenceError|Cannot find (module|package)|does not exist|exports no App/;
 
 export interface PoolOptions extends ProcessOptions {
   processes: number;
@@ -190,7 +190,7 @@ export class Processes {
     // An existing extra process makes room when it exits.
     if (loaded.length !== this.#options.processes) return false;
     // A working process must not be given up for a broken deployment.
-    return LOCK_ERROR.test(problem) || (role === "isolated" && !this.#reload && !CODE_ERROR.test(problem));
+    return LOCK_ERROR.test(problem) || (role === "isolated" && !this.#reload && !isCodeError(problem));
   }
 
   #onFailure(member: Member, problem: string, isLoaded: boolean): void {

@@ -19,7 +19,7 @@ from .._errors import RequestError
 from .._transport import Request, Transport, adrive, drive
 from .database import TIMEOUT_SECONDS, Row
 from .delivery import Delivery
-from .table import PENDING, UNCANCELLED, UNKNOWN, Table
+from .table import PENDING, Table, is_outcome_unknown
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -46,7 +46,7 @@ def view_of(row: Row) -> dict[str, Any]:
     """Describes a row like a task."""
     view = {"id": row["id"], "state": _STATES.get(row["state"], row["state"]), "attempt_count": 0}
     # Discarding such a row does not change its outcome.
-    if (row["error"] or "").startswith((UNKNOWN, UNCANCELLED)):
+    if is_outcome_unknown(row["error"]):
         view |= {"state": "failed", "error": {"message": row["error"]}}
     elif row["state"] == "invalid":
         view["error"] = {"message": f"the outbox could not submit the task: {row['error']}"}

@@ -52,6 +52,11 @@ _RESEND = f"""
         attempted_at = CASE WHEN state = 'sent' OR {_IS_UNKNOWN} OR {_IS_UNCANCELLED} THEN attempted_at END"""
 
 
+def is_outcome_unknown(error: str | None) -> bool:
+    """Returns whether a row's stored error states that its task may run."""
+    return error is not None and error.startswith((UNKNOWN, UNCANCELLED))
+
+
 def _ms_since(time: str) -> str:
     return f"CAST({{in_ms}} {{now}} - {time}) AS double precision)"
 
