@@ -1,6 +1,7 @@
 //! `cargo xtask check`: static checks of the workspace.
 
 mod linted;
+mod prose;
 mod scripts;
 
 use std::process::Command;
@@ -34,6 +35,8 @@ enum Step {
     Format,
     /// Dependencies between crates and modules match the recorded graph and follow the rules
     Graph,
+    /// No product code decides by searching a message for people, except in the listed parsers
+    Prose,
     /// Cargo.lock matches the manifests
     Lock,
     /// A plain `cargo build` has no fault injection
@@ -110,6 +113,7 @@ fn run_step(workspace: &Workspace, step: Step, bless: bool) -> Result<(), String
     let done = match step {
         Step::Format => cargo(workspace, &["fmt", "--all", "--check"]).map(passed),
         Step::Graph => depgraph::check(workspace, bless).map(passed),
+        Step::Prose => prose::run(workspace).map(passed),
         Step::Lock => lock_file(workspace).map(passed),
         Step::Clippy => clippy(workspace).map(passed),
         Step::Failpoints => has_no_failpoints(workspace).map(passed),

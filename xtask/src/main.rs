@@ -14,6 +14,7 @@ mod check;
 mod depgraph;
 #[cfg(test)]
 mod docs;
+mod lexer;
 mod package;
 mod run;
 mod sdks;
