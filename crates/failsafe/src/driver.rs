@@ -9,8 +9,9 @@ use futures::StreamExt;
 use futures::future::join3;
 use futures::stream::{self, BoxStream};
 use promises::{Entry, ROSTER_MAX, Registration, Roster, SERVICE_GRACE, SERVICE_PROMISE, Standing};
+use proto::NodeId;
 use proto::failsafe::Peer;
-use proto::{NodeId, level};
+use proto::level::Feature;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -214,7 +215,7 @@ impl Driver {
         } else if !handle.published().is_rejected {
             handle.set_standing(&session.member, Standing::Unknown);
         }
-        let wants_to_promise = options.is_enabled && session.level >= level::THIRD;
+        let wants_to_promise = options.is_enabled && Feature::Failsafe.is_available_at(session.level);
         if !wants_to_promise || listed.is_none() {
             // A node that was removed or replaced has an outdated copy, which may lack the nodes that are taking over.
             self.local.copy = None;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use clock::{Instant, Jitter};
 use promises::{Access, Ledger, ROSTER_MAX, Roster, SharedLedger, Standing};
 use proto::failsafe::{FailsafeStatus, Peers, PromiseRequest, PromiseResponse, Subject};
-use proto::{ClusterId, NodeId, level};
+use proto::level::{self, Feature};
+use proto::{ClusterId, NodeId};
 use tokio::sync::{Notify, watch};
 
 use crate::batch::Batches;
@@ -181,7 +182,7 @@ impl Handle {
         let membership = Membership::of(self);
         let published = self.published();
         let entries = || published.roster.nodes.iter();
-        let has_level = published.level.is_none_or(|level| level >= level::THIRD);
+        let has_level = published.level.is_none_or(|level| Feature::Failsafe.is_available_at(level));
         status.enabled = self.options().is_enabled && has_level;
         status.roster = copy.clone().unwrap_or_else(|| published.roster.peers()).into_keys().collect();
         status.pending = entries().filter(|it| !it.is_admitted).map(|it| it.node.clone()).collect();

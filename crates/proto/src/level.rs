@@ -17,11 +17,16 @@
 //! | 3 | 0.3.0 |
 //! | 4 | 0.4.0 |
 //! | 5 | 0.5.0 |
+//!
+//! Code names the [`Feature`] that it depends on, and uses a number only where its subject is the level itself.
+
+mod feature;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::feature::Feature;
 use crate::NodeId;
 use crate::api::{ApiError, ApiErrorKind};
 use crate::job::JobStep;
@@ -40,97 +45,47 @@ pub const FOURTH: u32 = 4;
 /// The level of release 0.5.0, which all of its features share.
 pub const FIFTH: u32 = 5;
 
-/// Lowest level at which tasks can name a command to run after their failure
-/// ([`Rules::on_failure`](crate::task::Rules::on_failure)).
-pub const HOOKS: u32 = 2;
-
-/// Description of the feature behind [`HOOKS`], as an argument for [`Levels::require`].
-pub const HOOKS_ARE: &str = "failure hooks (--on-failure)";
-
-/// Lowest level at which commands can require an [`Ability`](crate::task::Ability) or a [secret](crate::task::secret) of their
-/// node.
-pub const ABILITIES: u32 = 2;
-
-/// Description of the feature behind [`ABILITIES`], as an argument for [`Levels::require`].
-pub const ABILITIES_ARE: &str =
-    "secrets (--secret), --pid-namespace never and task-wide limits (such as --task-memory-max)";
-
-/// Lowest level at which the cluster configuration can define schedules and quotas in addition to virtual IPs. Older releases
-/// reject a configuration with these sections, and would keep their previous virtual IPs.
-pub const WORKLOAD: u32 = 2;
-
-/// Description of the feature behind [`WORKLOAD`], as an argument for [`Levels::require`].
-pub const WORKLOAD_ARE: &str = "schedules and quotas in the cluster configuration";
-
-/// Description of the worker protocol and of worker tasks, which require [`THIRD`], as an argument for [`Levels::require`].
-pub const WORKERS_ARE: &str = "workers";
-
-/// Description of [queue keys](crate::task::QueueKeys), which require [`THIRD`], as an argument for [`Levels::require`].
-pub const QUEUE_KEYS_ARE: &str = "rate limits, fairness keys and unique tasks";
-
-/// Description of [jobs](crate::job), which require [`THIRD`], as an argument for [`Levels::require`].
-pub const JOBS_ARE: &str = "jobs";
-
-/// Description of the calls that cancel and resume runs with options, which require [`FOURTH`], as an argument for
-/// [`Levels::require`].
-pub const RUN_OPTIONS_ARE: &str = "the options for cancelling and resuming runs";
-
-/// Description of [gates](crate::gate), which require [`FOURTH`], as an argument for [`Levels::require`].
-pub const GATES_ARE: &str = "sleeps and signals";
-
-/// Description of [backfills](crate::backfill), which require [`FOURTH`], as an argument for [`Levels::require`].
-pub const BACKFILLS_ARE: &str = "backfills";
-
-/// Name of the archive's features in messages.
-pub const HISTORY_ARE: &str = "history and trends";
-
-/// Description of bulk retries that include the archive, which require [`FOURTH`], as an argument for [`Levels::require`].
-pub const ARCHIVED_RETRIES_ARE: &str = "retries of archived tasks";
-
-/// Description of [notifications](crate::notify), which require [`THIRD`], as an argument for [`Levels::require`].
-pub const NOTIFICATIONS_ARE: &str = "notifications and acknowledgments";
-
-/// Returns the level that a task requires, and a description of the feature that requires it. Returns `None` below [`THIRD`].
-pub fn of_task(spec: &TaskSpec) -> Option<(u32, &'static str)> {
+/// Returns the feature with the highest level among those that a task uses. Features below [`THIRD`] are not included.
+pub fn of_task(spec: &TaskSpec) -> Option<Feature> {
     let rules = spec.rules();
     let has_timing = rules.jitter_ms.or(rules.stop_grace_ms).or(rules.warn_after_ms).is_some();
     let features = [
-        (rules.workflow, FOURTH, "workflows"),
-        (rules.on_failure_kind.is_some(), FOURTH, "failure callbacks (on_failure_kind)"),
-        (rules.repeats.is_some(), FOURTH, "runs that repeat the scheduled time of another run"),
-        (rules.worker, THIRD, WORKERS_ARE),
-        (rules.keys.is_some(), THIRD, QUEUE_KEYS_ARE),
-        (rules.job.is_some() || rules.step.is_some(), THIRD, JOBS_ARE),
-        (rules.fan_out.is_some(), THIRD, "tasks on all nodes"),
-        (has_timing, THIRD, "the options jitter, stop_grace and warn_after"),
-        (rules.disconnect_tolerance_ms.is_some(), THIRD, "disconnect tolerances"),
+        (rules.workflow, Feature::Workflows),
+        (rules.on_failure_kind.is_some(), Feature::FailureCallbacks),
+        (rules.repeats.is_some(), Feature::RepeatedRuns),
+        (rules.worker, Feature::Workers),
+        (rules.keys.is_some(), Feature::QueueKeys),
+        (rules.job.is_some() || rules.step.is_some(), Feature::Jobs),
+        (rules.fan_out.is_some(), Feature::AllNodes),
+        (has_timing, Feature::TimingOptions),
+        (rules.disconnect_tolerance_ms.is_some(), Feature::DisconnectTolerance),
     ];
-    features.into_iter().find_map(|(is_used, level, what)| is_used.then_some((level, what)))
+    features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
 }
 
 /// Like [`of_task`], for the first of the tasks that require the highest level.
-pub fn of_tasks<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Option<(u32, &'static str)> {
-    specs.into_iter().filter_map(of_task).min_by_key(|(level, _)| std::cmp::Reverse(*level))
+pub fn of_tasks<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> Option<Feature> {
+    specs.into_iter().filter_map(of_task).min_by_key(|feature| std::cmp::Reverse(feature.level()))
 }
 
-/// Returns a description of a step's key that requires [`FOURTH`], if it has one.
-pub fn fourth_level_key(step: &JobStep) -> Option<&'static str> {
+/// Returns a feature beyond [`Feature::Jobs`] that a step's own keys use. The step's task is not included.
+pub fn of_step(step: &JobStep) -> Option<Feature> {
     let keys = [
-        (step.undoes.is_some(), "cleanup steps (undoes)"),
-        (!step.when.is_empty(), "conditional steps (when)"),
-        (step.allow_failure.is_some(), "allowed failures (allow_failure)"),
-        (step.after.iter().any(|it| it.or_skipped), "dependencies with the condition success_or_skipped"),
-        (step.gate.is_some(), GATES_ARE),
-        (step.capture.is_some(), "results from standard output (capture)"),
+        (step.undoes.is_some(), Feature::CleanupSteps),
+        (!step.when.is_empty(), Feature::ConditionalSteps),
+        (step.allow_failure.is_some(), Feature::AllowedFailures),
+        (step.after.iter().any(|it| it.or_skipped), Feature::SuccessOrSkipped),
+        (step.gate.is_some(), Feature::Gates),
+        (step.capture.is_some(), Feature::CapturedResults),
     ];
-    keys.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+    keys.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
 }
 
 /// Like [`of_task`], for a schedule and its task.
-pub fn of_schedule(spec: &ScheduleSpec) -> Option<(u32, &'static str)> {
+pub fn of_schedule(spec: &ScheduleSpec) -> Option<Feature> {
     let first_word = spec.cron.split_whitespace().next().unwrap_or_default();
     let is_new = ["@every", "@reboot"].iter().any(|word| first_word.eq_ignore_ascii_case(word));
-    of_task(&spec.task).or(is_new.then_some((THIRD, "@every and @reboot")))
+    of_task(&spec.task).or(is_new.then_some(Feature::CronExtensions))
 }
 
 /// Upper bound on the nodes that a message lists by name. Further nodes are only counted, which keeps the message to one readable

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use coord::{CallError, Op, ReadBack, Rejection, Undo, WriteError};
+use proto::level::Feature;
 use proto::status::AbsentNode;
 use proto::{Epoch, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -21,10 +22,6 @@ const REMEMBERED_MS: u64 = 7 * 24 * 3_600_000;
 /// Upper bound on the number of recorded absent nodes; the oldest are purged first. Needed where machines are frequently replaced
 /// under new names.
 const GONE_MAX: usize = 200;
-
-/// Lowest [level](proto::level) of nodes whose departure is recorded. Older releases do not record a graceful shutdown, so it
-/// would look like a crash.
-const LEVEL_WITH_DEPARTURES: u32 = 2;
 
 /// Content of `<root>/nodes`: the members of the cluster, and the nodes that have left it recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +51,7 @@ impl KnownNodes {
     /// Adds new members to the record, and marks nodes that are missing in `members` as gone.
     fn see<'a>(&mut self, members: impl Iterator<Item = &'a Member>, now_ms: u64) {
         let mut here = BTreeMap::new();
-        for member in members.filter(|member| member.level >= LEVEL_WITH_DEPARTURES) {
+        for member in members.filter(|member| Feature::NodeDepartures.is_available_at(member.level)) {
             here.insert(&member.node, member);
         }
         for (node, known) in &mut self.nodes {

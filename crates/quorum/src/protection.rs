@@ -13,13 +13,13 @@ use coord::{Access, AccessError, CallError, Changed, Layout, Link, Op, ReadBack,
 use coord::{WriteError, change_access, open_node};
 use proto::NodeId;
 use proto::finding::Advice;
-use proto::level::names;
+use proto::level::{Feature, names};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use crate::calls::{CONTENDED_MAX, list_members};
 use crate::known::KnownNodes;
-use crate::record::{CREDENTIALS_LEVEL, decode_or_default, encode};
+use crate::record::{decode_or_default, encode};
 use crate::view::Member;
 
 /// The value that a member publishes in place of its credentials' fingerprint if it deliberately leaves its data unprotected.
@@ -65,7 +65,7 @@ pub(crate) fn obstacle(nodes: &Nodes<'_>) -> Option<Advice> {
         match member.credentials.as_deref() {
             Some(KEPT_OPEN) => kept_open.push(&member.node),
             Some(theirs) => groups.entry(theirs).or_default().push(&member.node),
-            None if member.level < CREDENTIALS_LEVEL => older.push(&member.node),
+            None if !Feature::ZooKeeperCredentials.is_available_at(member.level) => older.push(&member.node),
             None => without.push(&member.node),
         }
     }

@@ -20,9 +20,6 @@ pub(crate) const FORMAT_WITHOUT_LEVELS: u32 = 1;
 /// Highest [level](proto::level) that this release supports: the newest features that a cluster of such nodes can use.
 pub const FEATURE_LEVEL: u32 = proto::level::FIFTH;
 
-/// Lowest level of the members that report whether they have credentials for ZooKeeper.
-pub(crate) const CREDENTIALS_LEVEL: u32 = 2;
-
 /// Content of `<root>/cluster`, which identifies the cluster. Created by its first node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterRecord {

@@ -9,8 +9,9 @@ mod environment;
 
 use std::collections::BTreeSet;
 
+use proto::TaskId;
+use proto::level::Feature;
 use proto::task::{ExecPayload, Limit, Retries, Rules, TaskSpec};
-use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Engine, HOOK_LIMIT, Now};
 use task_store::{EventCursor, Task, TaskEvent, hook_key, hook_task, record_bytes};
 
@@ -137,7 +138,7 @@ fn create_hook(
     let (limit, max) = HOOK_LIMIT;
     let limits = vec![Limit { key: limit.to_owned(), max }];
     let mut rules = Rules { limits, ..Rules::default() };
-    if engine.has_level(level::THIRD) {
+    if engine.has_feature(Feature::QueueKeys) {
         rules.keys.get_or_insert_default().fair = Some(text::excerpt(&failure.source(), NAME_BYTES_MAX));
     }
     spec.rules = Some(Box::new(rules));

@@ -38,8 +38,8 @@ fn written(spec: &TaskSpec) -> Requirements {
     })
 }
 
-/// Returns true if the task runs a command that requests capabilities or secrets of its node. Nodes below the feature level
-/// [`level::ABILITIES`](proto::level::ABILITIES) cannot run such a command.
+/// Returns true if the task runs a command that requests capabilities or secrets of its node. Nodes without
+/// [`Feature::Capabilities`](proto::level::Feature::Capabilities) cannot run such a command.
 pub fn asks_for_abilities(spec: &TaskSpec) -> bool {
     !Requirements::of(spec).abilities.is_empty()
 }

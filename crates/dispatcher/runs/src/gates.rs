@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::gate::{Received, Signal, SignalReceipt, accepts_approval};
 use proto::hint::Hint;
+use proto::level::Feature;
 use proto::progress::Progress;
-use proto::{TaskId, level};
 use task_engine::{Control, Engine, Explanation, Now, invalid, span};
 use task_store::Task;
 
@@ -22,7 +23,7 @@ pub fn signal(
     prefix: &str,
     signal: &Signal,
 ) -> Result<SignalReceipt, ApiError> {
-    engine.require(level::FOURTH, level::GATES_ARE)?;
+    engine.require(Feature::Gates)?;
     signal.check().map_err(invalid)?;
     let target = engine.db().find(prefix)?;
     let is_awaited =

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::{Run, StepId};
 use placement::{Need, Runner, extract_requirements};
+use proto::level::Feature;
 use proto::placing::NODE_LABEL;
 use proto::task::TaskState;
-use proto::{NodeId, TaskId, level};
+use proto::{NodeId, TaskId};
 use serde::{Deserialize, Serialize};
 use task_engine::{Control, Engine, Now};
 use task_store::{Database, Owner, RunRecord, Task};
@@ -204,7 +205,7 @@ impl Runs {
 
     /// Updates the stored profiles, finds lost nodes, and fails the tasks whose nodes remain unavailable.
     pub(crate) fn scan_nodes(&mut self, engine: &mut Control<'_>, now: Now) -> Vec<(NodeId, Health)> {
-        if !engine.has_level(level::THIRD) || !engine.fleet().knows_members(now.at) {
+        if !engine.has_feature(Feature::AllNodes) || !engine.fleet().knows_members(now.at) {
             return Vec::new();
         }
         let profiles = engine.fleet().iter().filter_map(|(node, it)| Some((node.clone(), Profile::of(it)?)));

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use jobs::{Mode, Run, StepId};
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::job::{Job, JobStep, PlannedStep, Resume, ResumePlan, StepAction};
+use proto::level::Feature;
 use proto::task::TaskState;
-use proto::{TaskId, level};
 use task_engine::{Annotation, Control, Definition, Engine, Now, Unmet, invalid};
 use task_store::{Owner, RunRecord, Task};
 
@@ -139,7 +140,7 @@ fn plan_resume(
     prefix: &str,
     options: &Resume,
 ) -> Result<(ResumePlan, Resumption), ApiError> {
-    engine.require(level::FOURTH, level::RUN_OPTIONS_ARE)?;
+    engine.require(Feature::RunOptions)?;
     let task = engine.db().find(prefix)?;
     let id = task.id();
     let Some(name) = &task.spec.rules().job else {

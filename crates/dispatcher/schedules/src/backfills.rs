@@ -9,11 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cron::Ticks;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::backfill::{Backfill, BackfillPlan, BackfillRequest, NewBackfill, PARALLEL_MAX};
+use proto::level::Feature;
 use proto::schedule::{Overlap, ScheduleName};
 use proto::task::{TaskSpec, TaskState};
-use proto::{TaskId, level};
 use task_engine::{Control, Engine, Now, invalid};
 use task_store::{BackfillRecord, EventCursor, Schedule, TaskEvent, backfill_task, schedule_key, unique_key};
 
@@ -64,7 +65,7 @@ impl Schedules {
         range: TickRange,
         room: &mut u64,
     ) -> Result<BackfillPlan, ApiError> {
-        engine.require(level::FOURTH, level::BACKFILLS_ARE)?;
+        engine.require(Feature::Backfills)?;
         let schedule = engine.db().schedule(name).ok_or_else(|| missing(name))?;
         if matches!(request, BackfillRequest::Start(_)) {
             check_manual_start(engine, schedule)?;

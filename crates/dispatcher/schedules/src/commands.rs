@@ -282,7 +282,7 @@ fn check_schedule(engine: &Engine, now: Now, spec: &ScheduleSpec) -> Result<Tick
 
 /// Checks that every member that may become leader supports the schedule.
 pub(crate) fn check_schedule_level(engine: &Engine, spec: &ScheduleSpec) -> Result<(), ApiError> {
-    level::of_schedule(spec).map_or(Ok(()), |(level, what)| engine.require(level, what))
+    level::of_schedule(spec).map_or(Ok(()), |feature| engine.require(feature))
 }
 
 /// Checks that this cluster can run a schedule's task, and that the task fits into the schedule's record.

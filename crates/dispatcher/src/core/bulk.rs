@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, REFUSED_MAX, omit, reason, reject};
 use proto::failures::{GroupAction, GroupScope};
+use proto::level::Feature;
 use proto::operate::Said;
 use proto::permit::Permit;
 use proto::task::TaskState;
-use proto::{TaskId, level};
 use task_engine::{Now, Unmet, deferral, stamp};
 use task_store::{Cursor, Database, Task};
 use text::count;
@@ -70,7 +71,7 @@ impl Bulk {
         scope: GroupScope,
     ) -> Result<Self, ApiError> {
         if let Some(said) = &scope.acknowledge {
-            core.engine.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
+            core.engine.require(Feature::Notifications)?;
             stamp(now, said.clone())?;
         }
         // The caller was authorized for the tasks that match the filter, so the request must not reach any others.

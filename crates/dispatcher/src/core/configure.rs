@@ -12,7 +12,7 @@ use proto::api::ApiError;
 use proto::config::{
     ConfigRevision, PlannedSchedule, PresentQuota, PresentSchedule, PresentWorkload, Workload,
 };
-use proto::level;
+use proto::level::Feature;
 use proto::operate::{Quota, SETTINGS_MAX};
 use proto::schedule::{SCHEDULES_MAX, ScheduleName};
 use schedules::{is_same, schedule_bytes};
@@ -67,7 +67,7 @@ impl Core {
     /// The cluster's feature level does not allow a configuration with schedules or quotas.
     pub(crate) fn examine_workload(&self, workload: &Workload, room: u64) -> Result<Examined, ApiError> {
         if !workload.is_empty() {
-            self.engine.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+            self.engine.require(Feature::Workload)?;
         }
         self.check_workload_level(workload)?;
         let (refusals, mut bytes) = runs::examine_jobs(&self.engine, &workload.jobs);
@@ -139,14 +139,12 @@ impl Core {
     }
 
     fn check_workload_level(&self, workload: &Workload) -> Result<(), ApiError> {
-        let features = [
-            (workload.jobs.is_empty(), level::JOBS_ARE),
-            (workload.routes.is_empty(), level::NOTIFICATIONS_ARE),
-        ];
+        let features =
+            [(workload.jobs.is_empty(), Feature::Jobs), (workload.routes.is_empty(), Feature::Notifications)];
         features
             .into_iter()
             .filter(|(is_unused, _)| !is_unused)
-            .try_for_each(|(_, what)| self.engine.require(level::THIRD, what))
+            .try_for_each(|(_, feature)| self.engine.require(feature))
     }
 
     /// Describes the limits on the number of schedules and quotas that the workload would exceed, one line each.
@@ -193,7 +191,7 @@ impl Core {
         if before == Some(revision) && !again || before.is_none() && workload.is_empty() {
             return Ok(Step::default());
         }
-        self.engine.require(level::WORKLOAD, level::WORKLOAD_ARE)?;
+        self.engine.require(Feature::Workload)?;
         self.check_workload_level(&workload)?;
         self.schedules.remove_schedules_except(&mut self.engine.control(), &workload.schedules);
         let (mut problems, mut changed) =

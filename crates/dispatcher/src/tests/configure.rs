@@ -1,9 +1,10 @@
 //! Schedules and quotas follow the revisions of the cluster's configuration, across leader failures at any point.
 
+use proto::ScheduleId;
 use proto::config::{ConfigRevision, PlannedSchedule, Workload};
+use proto::level::Feature;
 use proto::operate::{OperateOrder, Quota};
 use proto::schedule::{ScheduleOrder, ScheduleSpec, ScheduleView};
-use proto::{ScheduleId, level};
 
 use super::*;
 use crate::{Configuration, Examined};
@@ -187,7 +188,7 @@ async fn a_workload_is_refused_before_it_is_committed() {
     log.state().room = 1 << 20;
     configure(&term.handle, revision(1, workload(&[("a", "@daily")], &[("noop", 1)]))).await;
     assert_eq!(state(&term.handle).await, "a @daily, noop 1");
-    assert_eq!(level::WORKLOAD, 2);
+    assert_eq!(Feature::Workload.level(), 2);
     let kinds: Vec<_> = (0..2_001).map(|n| format!("kind-{n}")).collect();
     let kinds: Vec<_> = kinds.iter().map(|kind| (&**kind, 1)).collect();
     let many = term.handle.examine(workload(&[], &kinds)).await.expect("examined").refusals;

@@ -55,6 +55,7 @@ use placement::{
 use proto::TaskId;
 use proto::api::ApiError;
 use proto::job::{Job, JobName};
+use proto::level::Feature;
 use proto::status::LogStatus;
 use proto::task::{TaskState, TaskView};
 use rand::rngs::StdRng;
@@ -240,13 +241,13 @@ impl Engine {
         engine
     }
 
-    /// Checks that all members support the feature `what` (a plural such as "hooks"), which requires `level`. Otherwise an
-    /// earlier release could become leader and reject or drop the feature's records.
+    /// Checks that all members support `feature`. Otherwise an earlier release could become leader and reject or drop the
+    /// feature's records.
     ///
     /// # Errors
-    /// The cluster is below `level`; see [`Levels::require`](proto::level::Levels::require).
-    pub fn require(&self, level: u32, what: &str) -> Result<(), ApiError> {
-        self.settings.levels.borrow().require(level, what)
+    /// The cluster's level is too low; see [`Feature::require`].
+    pub fn require(&self, feature: Feature) -> Result<(), ApiError> {
+        feature.require(&self.settings.levels.borrow())
     }
 
     /// Updates the state with the current members of the cluster.
@@ -319,9 +320,9 @@ impl Engine {
         &self.hook_slots
     }
 
-    /// Returns true if all members support this feature level.
-    pub fn has_level(&self, level: u32) -> bool {
-        self.settings.levels.borrow().cluster >= level
+    /// Returns true if all members support `feature`.
+    pub fn has_feature(&self, feature: Feature) -> bool {
+        feature.is_available_at(self.settings.levels.borrow().cluster)
     }
 
     /// Frees the events that the engine has read and that precede `cursor`, the position of the slowest other reader.

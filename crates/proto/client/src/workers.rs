@@ -1,5 +1,6 @@
 //! External workers.
 
+use proto::level::{self, Feature};
 use proto::task::TaskSpec;
 use proto::worker::WorkerList;
 
@@ -17,14 +18,14 @@ pub async fn list(client: &Client) -> Result<WorkerList, CallError> {
 
 /// Returns the oldest release that understands all options of the tasks. An older node would silently drop the new ones.
 pub(crate) fn release_for<'a>(specs: impl IntoIterator<Item = &'a TaskSpec>) -> &'static str {
-    release_of(proto::level::of_tasks(specs))
+    release_of(level::of_tasks(specs))
 }
 
-/// Returns the release that introduced a required feature level.
-pub(crate) const fn release_of(required: Option<(u32, &str)>) -> &'static str {
+/// Returns the release that introduced a required feature.
+pub(crate) const fn release_of(required: Option<Feature>) -> &'static str {
     match required {
         None => "",
-        Some((proto::level::THIRD, _)) => "0.3.0",
+        Some(feature) if feature.level() == level::THIRD => "0.3.0",
         Some(_) => "0.4.0",
     }
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use proto::Epoch;
 use proto::finding::Advice;
-use proto::level::Levels;
+use proto::level::{Feature, Levels};
 
 use super::Driver;
 use crate::protection::{Nodes, obstacle, protect_until_done};
-use crate::record::CREDENTIALS_LEVEL;
 
 impl Driver {
     /// Evaluates the protection of the cluster's data from the members that were just listed. Protects the data if this node
@@ -51,11 +50,12 @@ impl Driver {
     /// afterward, their join is rejected with a hint.
     fn nodes(&self, is_open: bool) -> Nodes<'_> {
         let members: Vec<_> = self.members.values().collect();
+        let required = Feature::ZooKeeperCredentials.level();
         let levels = members.iter().copied().map(crate::upgrade::level_of);
-        let levels = Levels { cluster: CREDENTIALS_LEVEL, members: levels.collect() };
+        let levels = Levels { cluster: required, members: levels.collect() };
         let mut away = BTreeSet::new();
         if is_open {
-            let older = self.outdated.away(&levels, CREDENTIALS_LEVEL);
+            let older = self.outdated.away(&levels, required);
             away.extend(older.into_iter().map(|member| member.node.clone()));
             away.extend(self.absent.iter().map(|absent| absent.node.clone()));
             away.retain(|node| !members.iter().any(|member| member.node == *node));

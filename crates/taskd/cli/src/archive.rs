@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::{ArchiveCalls as _, Client};
 use proto::archive::{ArchiveStatus, Gap, Predecessor};
+use proto::level::Feature;
 use proto::status::ClusterStatus;
 use serde_json::json;
 use text::{counted, date_in_seconds};
@@ -129,7 +130,7 @@ fn advice(status: &ClusterStatus, archive: &ArchiveStatus) -> String {
     if status.leader.is_none() {
         text.push_str(&format!("\nnote: there is no leader; this is the state on {}", status.answered_by));
     }
-    if status.level.is_some_and(|level| level < proto::level::THIRD) {
+    if status.level.is_some_and(|level| !Feature::Archive.is_available_at(level)) {
         text.push_str("\nhint: tasks are archived only after taskd cluster finish-upgrade");
     }
     if !archive.corrupt_files.is_empty() {
@@ -167,10 +168,10 @@ pub(super) async fn hint(client: &Client, hint: &str) {
 /// Explains why a `--history` listing may be incomplete.
 pub(super) async fn explain_history(client: &Client) {
     let Some(status) = status_for_hint(client).await else { return };
+    let leader_warns = status.level.is_some_and(|level| Feature::CorruptionWarnings.is_available_at(level));
     match status.archive {
         None => output::say(&format!("hint: to keep purged tasks, {HOW_TO_ENABLE}")),
-        // From the fourth feature level on, the leader includes this warning in the list.
-        Some(archive) if !archive.corrupt_files.is_empty() && status.level < Some(proto::level::FOURTH) => {
+        Some(archive) if !archive.corrupt_files.is_empty() && !leader_warns => {
             output::say("note: corrupt files in the archive were skipped (see taskd archive status)");
         }
         Some(_) => {}

@@ -34,7 +34,7 @@ pub use config_store::TEXT_BYTES_MAX;
 pub use diff::diff;
 pub use files::{Combined, File, FileErrors};
 use proto::config::Workload;
-use proto::level;
+use proto::level::{self, Feature};
 use proto::notify::Condition;
 pub use schedule::REBOOT_WITH_JOB;
 pub use sections::{ConfigErrors, Problem};
@@ -53,8 +53,8 @@ pub struct ClusterConfig {
     has_new_spellings: bool,
     /// True if the text has a key that release 0.3.0 rejects regardless of its value.
     has_new_keys: bool,
-    /// The description of a service setting that requires feature level 3, if the text has one.
-    pub third_level_service_feature: Option<&'static str>,
+    /// A feature that the services use, unless every release can read them.
+    pub service_feature: Option<Feature>,
 }
 
 impl ClusterConfig {
@@ -68,37 +68,35 @@ impl ClusterConfig {
         warnings.collect()
     }
 
-    /// Returns the feature level at which every node can read the workload's text, and a description of the feature that needs it.
-    pub fn workload_level(&self) -> (u32, &'static str) {
+    /// Returns the feature with the highest level among those that a node needs to read the workload's text.
+    pub fn workload_feature(&self) -> Feature {
         let mut schedules = self.workload.schedules.values();
         let mut steps = self.workload.jobs.values().flat_map(|job| &job.steps);
         let tasks = schedules.clone().map(|it| &it.spec.task).chain(steps.clone().map(|step| &step.task));
-        if let Some(required @ (level::FOURTH.., _)) = level::of_tasks(tasks) {
-            required
-        } else if let Some(feature) = steps.find_map(level::fourth_level_key) {
-            (level::FOURTH, feature)
-        } else if let Some(feature) = self.workload.jobs.values().find_map(jobs::fourth_level_key) {
-            (level::FOURTH, feature)
+        if let Some(feature) = level::of_tasks(tasks).filter(|feature| feature.level() >= level::FOURTH) {
+            feature
+        } else if let Some(feature) = steps.find_map(level::of_step) {
+            feature
+        } else if let Some(feature) = self.workload.jobs.values().find_map(jobs::required_feature) {
+            feature
         } else if self.workload.routes.values().flat_map(Condition::of).next().is_some() {
-            (level::FOURTH, "the keys backlog_after, failing_after and degraded_after")
+            Feature::ConditionNotifications
         } else if self.targets.values().any(notify::config::Target::lists_approvals) {
-            (level::FOURTH, "notifications of approvals")
+            Feature::ApprovalNotifications
         } else if self.targets.values().any(notify::config::Target::has_http_extensions) {
-            (level::FOURTH, "the keys body, headers, proxy and user of HTTP notification targets")
+            Feature::HttpTargetOptions
         } else if self.has_new_keys {
-            (level::FOURTH, new_keys::DESCRIPTION)
+            Feature::JobKeys
         } else if !self.workload.jobs.is_empty() {
-            (level::THIRD, level::JOBS_ARE)
+            Feature::Jobs
         } else if !self.targets.is_empty() {
-            (level::THIRD, level::NOTIFICATIONS_ARE)
-        } else if let Some(required) = schedules.find_map(|it| level::of_schedule(&it.spec)) {
-            required
+            Feature::Notifications
+        } else if let Some(feature) = schedules.find_map(|it| level::of_schedule(&it.spec)) {
+            feature
         } else if self.has_new_spellings {
-            let feature = "the keys worker, all_nodes and stop_on_failure, the singular keys label, lock, limit and secret, \
-                           and a numeric task_cpu_quota";
-            (level::THIRD, feature)
+            Feature::ScheduleKeys
         } else {
-            (level::WORKLOAD, level::WORKLOAD_ARE)
+            Feature::Workload
         }
     }
 }
@@ -130,7 +128,7 @@ pub fn parse(text: &str, now_ms: u64) -> Result<ClusterConfig, ConfigErrors> {
             targets,
             has_new_spellings,
             has_new_keys: new_keys::are_present(root),
-            third_level_service_feature: vip::config::third_level_feature(root),
+            service_feature: vip::config::required_feature(root),
         }
     })
 }

@@ -9,10 +9,6 @@ const KEYS: [(&str, &[&str]); 2] =
 /// The new keys of a job's steps and defaults.
 const STEP_KEYS: [&str; 2] = ["allow_failure", "workflow"];
 
-/// Describes the keys that [`are_present`] detects.
-pub(crate) const DESCRIPTION: &str =
-    "the keys allow_failure, node_by_node, workflow and workspace, and locks of jobs";
-
 /// Returns true if the text has a new key. The parsed configuration cannot distinguish a default value from a missing key.
 pub(crate) fn are_present(root: &mut Section<'_, '_>) -> bool {
     KEYS.into_iter().any(|(kind, keys)| {

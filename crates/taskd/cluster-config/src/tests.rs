@@ -79,11 +79,12 @@ fn what_people_write_has_several_forms() {
 
 #[test]
 fn spellings_that_an_older_leader_rejects_need_a_higher_level() {
-    let level =
-        |key| good(&format!("[schedule.s]\ncron = '@daily'\ncommand = ['x']\n{key}")).workload_level().0;
+    let level = |key| {
+        good(&format!("[schedule.s]\ncron = '@daily'\ncommand = ['x']\n{key}")).workload_feature().level()
+    };
     let keys = ["lock = ['a']", "task_cpu_quota = 50", "worker = false", "rate = '1/s'", "fair = 'a'"];
     assert_eq!(keys.map(level), [level::THIRD; 5]);
-    assert_eq!(good(include_str!("tests/every-key.toml")).workload_level().0, level::WORKLOAD);
+    assert_eq!(good(include_str!("tests/every-key.toml")).workload_feature(), Feature::Workload);
 }
 
 #[test]
@@ -99,14 +100,14 @@ fn new_keys_need_the_fourth_level_even_with_their_default_values() {
         "[schedule.s]\ncron = '@daily'\ncommand = ['x']\nworkflow = false".to_owned(),
     ];
     for text in texts {
-        assert_eq!(good(&text).workload_level().0, level::FOURTH, "{text}");
+        assert_eq!(good(&text).workload_feature().level(), level::FOURTH, "{text}");
     }
-    assert_eq!(good(&in_job("")).workload_level().0, level::THIRD);
+    assert_eq!(good(&in_job("")).workload_feature().level(), level::THIRD);
 }
 
 #[test]
 fn new_keys_of_webhooks_need_the_fourth_level() {
-    let level = |key| good(&format!("[notify.a]\nwebhook.secret = 'a'\n{key}")).workload_level().0;
+    let level = |key| good(&format!("[notify.a]\nwebhook.secret = 'a'\n{key}")).workload_feature().level();
     let keys = ["body = '1'", "headers.a = 'b'", "proxy = 'http://a'", "user = 'a'\npassword.secret = 'a'"];
     assert_eq!(keys.map(level), [level::FOURTH; 4]);
     assert_eq!(level("token.secret = 'a'"), level::THIRD);
@@ -195,7 +196,7 @@ proptest! {
 fn new_service_keys_require_the_third_level_even_with_default_values() {
     let feature = |address: &str, lines: &str| {
         let text = format!("[service.a]\nvips = [{{ interface = 'e', address = {address} }}]\n{lines}");
-        good(&text).third_level_service_feature
+        good(&text).service_feature.map(Feature::description)
     };
     assert_eq!(feature("'10.0.0.9/32'", "failback = true\ncheck = [{ process = 'x' }]"), None);
     assert_eq!(feature("'10.0.0.9'", ""), Some("addresses without a prefix length"));

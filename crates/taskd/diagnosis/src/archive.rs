@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use proto::NodeId;
 use proto::archive::{ArchiveStatus, Gap};
-use proto::level::{FIRST, THIRD, names};
+use proto::level::{FIRST, Feature, names};
 use text::counted;
 
 use crate::finding::Finding;
@@ -39,7 +39,8 @@ pub(crate) fn summary(input: &StatusInput) -> Option<ArchiveStatus> {
     if reported(input).is_some_and(|archive| archive.error.is_some()) {
         return Some(summary);
     }
-    if let Some((_, Finding { words, .. })) = difference(input).filter(|_| input.level >= THIRD) {
+    let is_enabled = Feature::Archive.is_available_at(input.level);
+    if let Some((_, Finding { words, .. })) = difference(input).filter(|_| is_enabled) {
         (summary.error, summary.failing_since_ms) = (Some(format!("{words}; {SHARE}")), None);
     } else if let Some((_, first)) = first_failing(input) {
         summary.error = first.error.as_ref().map(|error| format!("on {}: {error}", failing_names(input)));
@@ -69,7 +70,7 @@ fn examine(input: &StatusInput) -> Vec<(bool, Finding)> {
     if input.serving_leader().is_none() || configured(input).next().is_none() {
         return Vec::new();
     }
-    if input.level < THIRD {
+    if !Feature::Archive.is_available_at(input.level) {
         return vec![(false, awaits_upgrade(input))];
     }
     let mut found: Vec<_> = failure(input).into_iter().collect();
@@ -105,7 +106,8 @@ fn corrupt_files(input: &StatusInput) -> BTreeSet<&String> {
 
 /// Reports that archiving starts only after the upgrade is finished.
 fn awaits_upgrade(input: &StatusInput) -> Finding {
-    let can_finish = input.members.iter().all(|member| member.level.unwrap_or(FIRST) >= THIRD);
+    let can_finish =
+        input.members.iter().all(|member| Feature::Archive.is_available_at(member.level.unwrap_or(FIRST)));
     let remedy = if can_finish {
         Remedy::typed("taskd cluster finish-upgrade", |finish| format!("run {finish}"))
     } else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::NodeId;
 use proto::finding::Advice;
-use proto::level::{FIRST, names};
+use proto::level::{FIRST, Feature, names};
 use proto::schedule::SchedulesAhead;
 use proto::status::{AbsentNode, ConditionKind, FenceStatus, MemberStatus, RemedyCommand};
 use text::and;
@@ -314,7 +314,8 @@ fn access_differs(members: &[MemberStatus]) -> Option<Finding> {
     }
     let old: Vec<_> = members
         .iter()
-        .filter(|member| member.access.as_deref() == Some(OPEN) && member.level.unwrap_or(FIRST) == FIRST)
+        .filter(|member| member.access.as_deref() == Some(OPEN))
+        .filter(|member| !Feature::AccessRules.is_available_at(member.level.unwrap_or(FIRST)))
         .map(|member| &member.node)
         .collect();
     let words = match rules.remove(OPEN) {

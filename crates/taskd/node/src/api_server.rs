@@ -36,7 +36,7 @@ use proto::config::ConfigChange;
 use proto::failures::{FailureList, GroupScope};
 use proto::gate::{Signal, SignalReceipt};
 use proto::job::{JobList, JobName, Resume, ResumePlan, RunQuery, RunView};
-use proto::level::{self, FinishUpgrade, UpgradeFinished};
+use proto::level::{self, Feature, FinishUpgrade, UpgradeFinished};
 use proto::notify::TargetStatus;
 use proto::operate::{NodeReleased, OperateDone, OperateOrder, Operations, Said};
 use proto::permit::{Action, Permit};
@@ -107,32 +107,27 @@ impl ApiServer {
     fn check_levels<'a>(&self, specs: impl IntoIterator<Item = &'a TaskSpec>) -> Result<()> {
         // A node that has just started does not know the cluster's level yet. The leader checks it again.
         let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some()) else { return Ok(()) };
-        let require = |level, what| view.levels().require(level, what);
+        let require = |feature: Feature| feature.require(&view.levels());
         specs.into_iter().try_for_each(|spec| {
             if spec.rules().on_failure.is_some() {
-                require(level::HOOKS, level::HOOKS_ARE)?;
+                require(Feature::FailureHooks)?;
             }
             if dispatcher::asks_for_abilities(spec) {
-                require(level::ABILITIES, level::ABILITIES_ARE)?;
+                require(Feature::Capabilities)?;
             }
             Ok(())
         })
     }
 
-    /// Fails if the leader's release is too old for a call introduced in 0.2.0. Such a leader would close the connection without
-    /// a response. `cannot` names the operation for the error message, for example "report changes".
-    fn leader_knows(&self, cannot: &str) -> Result<()> {
-        self.leader_supports(level::FIRST + 1, cannot)
-    }
-
-    /// Like [`leader_knows`](Self::leader_knows), for a call introduced by the release of `level`.
-    fn leader_supports(&self, level: u32, cannot: &str) -> Result<()> {
+    /// Fails if the leader's release lacks the feature that a call belongs to. Such a leader would close the connection without a
+    /// response. `cannot` names the operation for the error message, for example "report changes".
+    fn leader_supports(&self, feature: Feature, cannot: &str) -> Result<()> {
         let Some(view) = self.node_state.view() else { return Ok(()) };
         let leader = view
             .leader
             .as_ref()
             .and_then(|leader| view.members.iter().find(|member| member.incarnation == leader.incarnation));
-        match leader.filter(|leader| leader.level < level) {
+        match leader.filter(|leader| !feature.is_available_at(leader.level)) {
             Some(leader) => Err(ApiError::new(
                 ApiErrorKind::Conflict,
                 format!(
@@ -152,8 +147,8 @@ const IGNORE_DEPENDENCIES: &str =
 impl Api for ApiServer {
     async fn submit(self, context: Context, via: Via, tasks: Vec<Submission>) -> Result<Vec<Submitted>> {
         self.check_levels(tasks.iter().map(|task| &task.spec))?;
-        if let Some(required) = level::of_tasks(tasks.iter().map(|task| &task.spec)) {
-            self.require_level(&context, via, CallKind::Write, required).await?;
+        if let Some(feature) = level::of_tasks(tasks.iter().map(|task| &task.spec)) {
+            self.require_feature(&context, via, CallKind::Write, feature).await?;
         }
         at_leader!(self, context, via, Write, submit(tasks))
     }
@@ -164,7 +159,7 @@ impl Api for ApiServer {
         via: Via,
         tasks: Vec<Submission>,
     ) -> Result<Vec<Option<bool>>> {
-        self.leader_supports(level::THIRD, "compare tasks")?;
+        self.leader_supports(Feature::TaskComparison, "compare tasks")?;
         at_leader!(self, context, via, Read, compare_tasks(tasks))
     }
 
@@ -200,7 +195,7 @@ impl Api for ApiServer {
         id: String,
         with_dependents: bool,
     ) -> Result<Vec<TaskId>> {
-        self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
+        self.leader_supports(Feature::IgnoreDependencies, IGNORE_DEPENDENCIES)?;
         at_leader!(self, context, via, Write, retry_ignoring_dependencies(id, with_dependents), "retried")
     }
 
@@ -230,8 +225,8 @@ impl Api for ApiServer {
     async fn schedule_order(self, context: Context, via: Via, order: ScheduleOrder) -> Result<ScheduleDone> {
         if let ScheduleOrder::Add { spec, .. } = &order {
             self.check_levels([&spec.task])?;
-            if let Some(required) = level::of_schedule(spec) {
-                self.require_level(&context, via, CallKind::Schedule, required).await?;
+            if let Some(feature) = level::of_schedule(spec) {
+                self.require_feature(&context, via, CallKind::Schedule, feature).await?;
             }
         }
         at_leader!(self, context, via, Schedule, schedule_order(order))
@@ -244,7 +239,7 @@ impl Api for ApiServer {
         name: ScheduleName,
         request: BackfillRequest,
     ) -> Result<BackfillPlan> {
-        self.require_level(&context, via, CallKind::Schedule, (level::FOURTH, level::BACKFILLS_ARE)).await?;
+        self.require_feature(&context, via, CallKind::Schedule, Feature::Backfills).await?;
         at_leader!(self, context, via, Schedule, backfill(name, request))
     }
 
@@ -351,13 +346,13 @@ impl Api for ApiServer {
     }
 
     async fn forget_node(self, context: Context, via: Via, node: NodeId) -> Result<()> {
-        self.leader_knows("forget nodes")?;
+        self.leader_supports(Feature::NodeDepartures, "forget nodes")?;
         // The leader removes the node itself, so that its own list is updated immediately.
         at_leader!(self, context, via, Lead, forget_node(node), |_| self.forget(node.clone()))
     }
 
     async fn release_node(self, context: Context, via: Via, node: NodeId) -> Result<NodeReleased> {
-        self.leader_supports(level::THIRD, "release the tasks of a node")?;
+        self.leader_supports(Feature::NodeRelease, "release the tasks of a node")?;
         at_leader!(self, context, via, Operate, release_node(node), |handle| self.release(&handle, &node))
     }
 
@@ -376,7 +371,7 @@ impl Api for ApiServer {
         after: Option<String>,
         patience_ms: u64,
     ) -> Result<Changes> {
-        self.leader_knows("report changes")?;
+        self.leader_supports(Feature::ChangeFeed, "report changes")?;
         let patience = Duration::from_millis(patience_ms);
         at_leader!(self, context, via, Watch, changes(after, patience_ms), |handle| {
             handle.changes(after.clone(), patience)
@@ -384,7 +379,7 @@ impl Api for ApiServer {
     }
 
     async fn bulk(self, context: Context, via: Via, order: BulkOrder) -> Result<BulkDone> {
-        self.leader_knows("change tasks by filter")?;
+        self.leader_supports(Feature::BulkChanges, "change tasks by filter")?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::Plain)).await
     }
 
@@ -394,7 +389,7 @@ impl Api for ApiServer {
         via: Via,
         order: BulkOrder,
     ) -> Result<BulkDone> {
-        self.leader_supports(level::THIRD, IGNORE_DEPENDENCIES)?;
+        self.leader_supports(Feature::IgnoreDependencies, IGNORE_DEPENDENCIES)?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::IgnoringDependencies)).await
     }
 
@@ -409,7 +404,7 @@ impl Api for ApiServer {
     }
 
     async fn workers(self, context: Context, via: Via) -> Result<WorkerList> {
-        self.leader_supports(level::THIRD, "list workers")?;
+        self.leader_supports(Feature::Workers, "list workers")?;
         at_leader!(self, context, via, Read, workers())
     }
 
@@ -420,12 +415,12 @@ impl Api for ApiServer {
         kind: String,
         pause: Option<Said>,
     ) -> Result<OperateDone> {
-        self.leader_supports(level::FOURTH, "pause or resume a kind")?;
+        self.leader_supports(Feature::PausedKinds, "pause or resume a kind")?;
         at_leader!(self, context, via, Operate, pause_kind(kind, pause))
     }
 
     async fn failures(self, context: Context, via: Via, kind: Option<String>) -> Result<FailureList> {
-        self.leader_supports(level::FOURTH, "group failures")?;
+        self.leader_supports(Feature::FailureGroups, "group failures")?;
         at_leader!(self, context, via, Read, failures(kind))
     }
 
@@ -436,7 +431,7 @@ impl Api for ApiServer {
         order: BulkOrder,
         scope: GroupScope,
     ) -> Result<BulkDone> {
-        self.leader_supports(level::FOURTH, "group failures")?;
+        self.leader_supports(Feature::FailureGroups, "group failures")?;
         Box::pin(self.serve_bulk(context, via, order, BulkCall::Group(scope))).await
     }
 
@@ -447,7 +442,7 @@ impl Api for ApiServer {
         request: WaitRequest,
         access: ResultAccess,
     ) -> Result<WaitResponse> {
-        self.leader_supports(level::THIRD, "wait for results")?;
+        self.leader_supports(Feature::ResultWaits, "wait for results")?;
         // A request that is repeated after a leader change waits only for the remaining time.
         let (begun, wait_ms) = (Instant::now(), request.wait_ms.min(proto::worker::WAIT_MS_MAX));
         let remaining = || {
@@ -465,54 +460,54 @@ impl Api for ApiServer {
     }
 
     async fn jobs(self, context: Context, via: Via, name: Option<JobName>) -> Result<JobList> {
-        self.leader_supports(level::THIRD, "list jobs")?;
+        self.leader_supports(Feature::Jobs, "list jobs")?;
         at_leader!(self, context, via, Read, history.jobs(name))
     }
 
     async fn run(self, context: Context, via: Via, id: String, query: RunQuery) -> Result<RunView> {
-        self.leader_supports(level::THIRD, "show runs")?;
+        self.leader_supports(Feature::Jobs, "show runs")?;
         at_leader!(self, context, via, Read, history.run(id, query))
     }
 
     async fn cancel_without_cleanup(self, context: Context, via: Via, id: String) -> Result<TaskView> {
-        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::RUN_OPTIONS_ARE)).await?;
+        self.require_feature(&context, via, CallKind::Write, Feature::RunOptions).await?;
         at_leader!(self, context, via, Write, cancel_without_cleanup(id), "cancelled")
     }
 
     async fn resume_run(self, context: Context, via: Via, id: String, options: Resume) -> Result<ResumePlan> {
-        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::RUN_OPTIONS_ARE)).await?;
+        self.require_feature(&context, via, CallKind::Write, Feature::RunOptions).await?;
         at_leader!(self, context, via, Write, resume_run(id, options), "resumed")
     }
 
     async fn signal(self, context: Context, via: Via, id: String, signal: Signal) -> Result<SignalReceipt> {
-        self.require_level(&context, via, CallKind::Write, (level::FOURTH, level::GATES_ARE)).await?;
+        self.require_feature(&context, via, CallKind::Write, Feature::Gates).await?;
         at_leader!(self, context, via, Write, signal(id, signal), "signalled")
     }
 
     async fn acknowledge(self, context: Context, via: Via, id: String, said: Said) -> Result<TaskView> {
-        self.require_third_level(&context, via, CallKind::Write, level::NOTIFICATIONS_ARE).await?;
+        self.require_feature(&context, via, CallKind::Write, Feature::Notifications).await?;
         at_leader!(self, context, via, Write, acknowledge(id, said), "acknowledged")
     }
 
     async fn notify_targets(self, context: Context, via: Via) -> Result<Vec<TargetStatus>> {
-        self.leader_supports(level::THIRD, "list notification targets")?;
+        self.leader_supports(Feature::Notifications, "list notification targets")?;
         at_leader!(self, context, via, Read, notify_targets(), |_| self.options.notifier.targets())
     }
 
     async fn notify_test(self, context: Context, via: Via, target: String) -> Result<String> {
-        self.leader_supports(level::THIRD, "send notifications")?;
+        self.leader_supports(Feature::Notifications, "send notifications")?;
         at_leader!(self, context, via, Notify, notify_test(target), |_| {
             self.options.notifier.test(target.clone())
         })
     }
 
     async fn trends(self, context: Context, via: Via, query: TrendQuery) -> Result<Trends> {
-        self.require_third_level(&context, via, CallKind::Read, level::HISTORY_ARE).await?;
+        self.require_feature(&context, via, CallKind::Read, Feature::Archive).await?;
         at_leader!(self, context, via, Read, trends(query), |_| self.archived_trends(query.clone()))
     }
 
     async fn adopt_archive(self, context: Context, via: Via, cluster: ClusterId) -> Result<()> {
-        self.require_third_level(&context, via, CallKind::Archive, level::HISTORY_ARE).await?;
+        self.require_feature(&context, via, CallKind::Archive, Feature::Archive).await?;
         at_leader!(self, context, via, Archive, adopt_archive(cluster), |_| {
             self.required_archive()?.adopt(cluster)
         })

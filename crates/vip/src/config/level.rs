@@ -1,10 +1,11 @@
 //! Detects the service settings that release 0.2.0 rejects.
 
+use proto::level::Feature;
 use sections::Section;
 
-/// Returns a description of a setting in the `[service.NAME]` sections that requires feature level 3, or `None` if there is none.
+/// Returns a feature that the `[service.NAME]` sections use, or `None` if every release can read them.
 /// Examines the text rather than the parsed services, because an older node also rejects a key that has its default value.
-pub fn third_level_feature(root: &mut Section<'_, '_>) -> Option<&'static str> {
+pub fn required_feature(root: &mut Section<'_, '_>) -> Option<Feature> {
     let services = root.take("service")?.value.get_ref().as_table()?;
     services.values().find_map(|service| {
         let service = service.get_ref();
@@ -16,14 +17,14 @@ pub fn third_level_feature(root: &mut Section<'_, '_>) -> Option<&'static str> {
         let any_has = |list, key: &str| entries(list).any(|entry| entry.get(key).is_some());
         let mut addresses = entries("vips").filter_map(|vip| vip.get("address")?.get_ref().as_str());
         let features = [
-            (has("priority"), "service priorities"),
-            (has("failback_delay"), "failback delays"),
-            (has("routes"), "service routes"),
-            (has("hook"), "service hooks"),
-            (any_has("check", "weight"), "weighted checks"),
-            (any_has("check", "nodes"), "checks on selected nodes"),
-            (any_has("vips", "label"), "address labels"),
-            (addresses.any(|address| !address.contains('/')), "addresses without a prefix length"),
+            (has("priority"), Feature::ServicePriorities),
+            (has("failback_delay"), Feature::FailbackDelays),
+            (has("routes"), Feature::ServiceRoutes),
+            (has("hook"), Feature::ServiceHooks),
+            (any_has("check", "weight"), Feature::WeightedChecks),
+            (any_has("check", "nodes"), Feature::ChecksOnSelectedNodes),
+            (any_has("vips", "label"), Feature::AddressLabels),
+            (addresses.any(|address| !address.contains('/')), Feature::AddressesWithoutPrefix),
         ];
         features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
     })

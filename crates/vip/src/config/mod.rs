@@ -36,7 +36,7 @@ pub use diff::{Change, Moved, diff, moved};
 pub use findings::{Findings, check};
 pub(crate) use hook::HOOKS_MAX;
 pub use hook::{Hook, HookEvent};
-pub use level::third_level_feature;
+pub use level::required_feature;
 pub use parse::{parse, take};
 pub use route::Route;
 pub use sections::{ConfigErrors, Problem};

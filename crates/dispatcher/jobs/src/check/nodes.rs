@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use proto::job::{Job, Param};
+use proto::level::Feature;
 use proto::placing::NODE_LABEL;
 use proto::task::Limit;
 
@@ -15,16 +16,16 @@ use crate::selectors::{self, NODE_PARAM};
 /// The smallest limit on the size of a workspace, in bytes. A smaller number probably lacks its unit.
 const WORKSPACE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Returns a description of a job's key that requires feature level 4, if it has one. The keys of steps are not included.
-pub fn fourth_level_key(job: &Job) -> Option<&'static str> {
+/// Returns a feature beyond [`Feature::Jobs`] that a job's own keys use. The keys of steps are not included.
+pub fn required_feature(job: &Job) -> Option<Feature> {
     let keys = [
-        (job.workspace_bytes.is_some(), "workspaces"),
-        (job.node_by_node, "jobs that run node by node"),
-        (job.unavailable_nodes.is_some(), "checks of nodes (unavailable_nodes)"),
-        (!job.locks.is_empty(), "locks of jobs"),
-        (selectors::are_used(job), "placeholders in labels, locks and limits"),
+        (job.workspace_bytes.is_some(), Feature::Workspaces),
+        (job.node_by_node, Feature::NodeByNode),
+        (job.unavailable_nodes.is_some(), Feature::UnavailableNodes),
+        (!job.locks.is_empty(), Feature::JobLocks),
+        (selectors::are_used(job), Feature::SelectorPlaceholders),
     ];
-    keys.into_iter().find_map(|(is_used, what)| is_used.then_some(what))
+    keys.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
 }
 
 /// Returns the job with `{node}` as a further parameter, if it runs node by node.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use coord::log::BodyRef;
 use placement::{Now, extract_requirements};
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::level::{self, Feature};
 use proto::schedule::Origin;
 use proto::task::{TaskSpec, TaskState, check_keys, check_run_options};
-use proto::{TaskId, job, level};
+use proto::{TaskId, job};
 use task_store::{Task, Transition, hook_task, record_bytes, rules_bytes};
 
 use super::Engine;
@@ -126,7 +127,7 @@ impl Engine {
     /// # Errors
     /// The cluster's feature level is too low.
     fn check_level(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        level::of_task(spec).map_or(Ok(()), |(level, what)| self.require(level, what))
+        level::of_task(spec).map_or(Ok(()), |feature| self.require(feature))
     }
 
     /// Checks whether any node runs tasks of this kind. Accepts the kind if this cannot be determined.
@@ -296,7 +297,7 @@ impl Engine {
     /// Not all members of the cluster support hooks, or no node runs commands.
     pub fn check_hook(&self, spec: &TaskSpec) -> Result<(), ApiError> {
         let Some(command) = spec.rules().on_failure.as_deref() else { return Ok(()) };
-        self.require(level::HOOKS, level::HOOKS_ARE)?;
+        self.require(Feature::FailureHooks)?;
         if command.is_empty() {
             return Ok(());
         }

@@ -1,9 +1,10 @@
 //! The batches of finished tasks that the leader passes to the archive.
 
 use placement::Now;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::{Backlog, BatchId, Identity};
-use proto::{TaskId, level};
+use proto::level::Feature;
 use task_store::Selection;
 
 use super::Engine;
@@ -12,7 +13,7 @@ impl Engine {
     /// Makes retention wait for the archive, if this node has one and the cluster's level allows it.
     pub(super) fn enable_archive(&mut self) {
         if let Some(bytes_max) = self.settings.archive_backlog_bytes
-            && self.has_level(level::THIRD)
+            && self.has_feature(Feature::Archive)
         {
             self.db.enable_archive(self.settings.token.cluster, bytes_max);
         }
@@ -36,7 +37,7 @@ impl Engine {
     /// # Errors
     /// Fails if this node has no archive, or if the cluster is below feature level 3.
     pub fn archive_backlog(&mut self) -> Result<Backlog, ApiError> {
-        self.require(level::THIRD, level::HISTORY_ARE)?;
+        self.require(Feature::Archive)?;
         self.enable_archive();
         let missing = || ApiError::new(ApiErrorKind::Conflict, "the leader has no archive; set archive.url");
         self.db.archive_backlog().ok_or_else(missing)

@@ -2,9 +2,10 @@
 
 use attempts::attempt_id;
 use placement::Now;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::level::Feature;
 use proto::task::{TaskState, TaskView};
-use proto::{TaskId, level};
 use task_store::{TaskEvent, Transition};
 
 use super::Engine;
@@ -64,7 +65,7 @@ impl Engine {
     /// # Errors
     /// The task is not a run of a job or a workflow, or there is one of the errors of [`cancel`](Self::cancel).
     pub fn cancel_without_cleanup(&mut self, now: Now, prefix: &str) -> Result<TaskView, ApiError> {
-        self.require(level::FOURTH, level::RUN_OPTIONS_ARE)?;
+        self.require(Feature::RunOptions)?;
         let task = self.db.find(prefix)?;
         let id = task.id();
         if task.spec.rules().job.is_none() && !task.spec.rules().workflow {

@@ -13,7 +13,8 @@ use std::time::Duration;
 use attempts::{WorkerId, millis};
 use placement::Now;
 use proto::leader::Heartbeat;
-use proto::{Grant, Incarnation, NodeId, level};
+use proto::level::Feature;
+use proto::{Grant, Incarnation, NodeId};
 use task_store::Revocation;
 
 use super::{Engine, FRESH_HEARTBEATS};
@@ -116,7 +117,7 @@ impl Engine {
         for (node, incarnation) in idle {
             self.withdraw(&node, incarnation);
         }
-        if self.has_level(level::THIRD) {
+        if self.has_feature(Feature::FenceRevocations) {
             let silent = self.attempts.by_incarnation().map(|(node, incarnation, _)| (node, incarnation));
             let silent = silent.filter(|(node, incarnation)| self.is_revocable(now, node, *incarnation));
             let silent = silent.take(REVOCATIONS_MAX.saturating_sub(busy.len()));
@@ -184,7 +185,11 @@ impl Engine {
         let fence = self.attempts.fence();
         let holders = self.attempts.by_incarnation();
         let earlier = holders.map(|(node, incarnation, _)| fence.earlier_left(node, incarnation, now.at));
-        let absent = if self.has_level(level::THIRD) { Duration::ZERO } else { fence.inherited_left(now.at) };
+        let absent = if self.has_feature(Feature::FenceRevocations) {
+            Duration::ZERO
+        } else {
+            fence.inherited_left(now.at)
+        };
         let cluster = self.settings.token.cluster;
         let revoked = fence.revocations(now.at).map(|(node, incarnation, left)| Revocation {
             node: node.clone(),

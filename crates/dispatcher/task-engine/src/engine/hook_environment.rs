@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use proto::TaskId;
+use proto::level::Feature;
 use proto::task::{ExecPayload, TaskSpec, environment, secret};
-use proto::{TaskId, level};
 use serde::{Deserialize, Serialize};
 use task_store::{Owner, Task, has_own_hook};
 
@@ -61,7 +62,7 @@ impl Inherited {
 impl Engine {
     /// Stores the settings that the hook of a new task will inherit, because the task's payload is stored separately.
     pub(super) fn keep_for_hook(&mut self, id: TaskId, spec: &TaskSpec) {
-        if has_own_hook(spec) && spec.kind == task_spec::EXEC && self.has_level(level::THIRD) {
+        if has_own_hook(spec) && spec.kind == task_spec::EXEC && self.has_feature(Feature::HookInheritance) {
             self.db.put_entry(Owner::Task(id), INHERITED, &Inherited::of(spec));
         }
     }

@@ -4,9 +4,10 @@
 //! resolves to another owner's task. Other owners may use the key until then, because `user:42:welcome` is also an ordinary key.
 
 use placement::Now;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, Submission, Submitted};
+use proto::level::Feature;
 use proto::task::{TaskSpec, TaskState};
-use proto::{TaskId, level};
 use task_store::{Aliased, FRESH, Fingerprint};
 
 use super::Engine;
@@ -44,7 +45,7 @@ impl Engine {
     /// Records that a submission resolved to the existing task `id`, which the client may wait for next.
     pub(super) fn note_existing(&mut self, now: Now, submission: &Submission, id: TaskId) {
         self.db.hold(id, FRESH);
-        if self.has_level(level::FOURTH) {
+        if self.has_feature(Feature::Aliases) {
             self.db.add_alias(submission, id, now.wall_ms);
         }
     }

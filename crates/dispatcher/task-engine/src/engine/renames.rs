@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use proto::config::Workload;
 use proto::hint::Hint;
 use proto::job::{Job, JobName};
+use proto::level::Feature;
 use proto::schedule::{Overlap, ScheduleName, ScheduleSpec};
 use proto::task::{Limit, TaskSpec};
 use task_store::{Owner, Schedule, Task};
@@ -119,7 +120,7 @@ impl Engine {
         self.track_removal(lock_key(name));
         let entry = format!("{REMOVED}{name}");
         self.db.remove_entry(Owner::Jobs, &entry);
-        if !configured || !self.has_level(proto::level::THIRD) {
+        if !configured || !self.has_feature(Feature::RemovedSchedules) {
             return;
         }
         let marked = || self.db.entry_names(Owner::Jobs).filter_map(|it| it.strip_prefix(REMOVED));

@@ -9,6 +9,7 @@ use coord::log::BodyRef;
 use placement::Now;
 use proto::TaskId;
 use proto::api::{ApiError, ApiErrorCode, ApiErrorKind};
+use proto::level::Feature;
 use proto::permit::Permit;
 use proto::task::{AttemptEnd, Condition, Dependency, TaskState};
 use task_spec::authorize;
@@ -218,8 +219,8 @@ impl Engine {
     /// Returns the worker tasks that have failed without the lost result of `root`.
     fn failed_consumers(&self, root: &Task) -> Vec<TaskId> {
         // The guards of older nodes authorize only cancelled dependents.
-        let has_level = self.has_level(proto::level::FOURTH);
-        let visits = if has_level && root.has_lost_result() { VISITS_MAX } else { 0 };
+        let is_supported = self.has_feature(Feature::LostResultRetries);
+        let visits = if is_supported && root.has_lost_result() { VISITS_MAX } else { 0 };
         let failed = self.db.in_state_from(TaskState::Failed, root.dependents_from()).take(visits);
         let needs_root = |task: &&Task| self.db.inputs(task).is_some_and(|it| it.contains(&root.id()));
         let can_run = |task: &&Task| {

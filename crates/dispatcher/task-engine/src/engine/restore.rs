@@ -1,11 +1,12 @@
 //! Retries of archived tasks, which return to the log under their own IDs.
 
 use placement::Now;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
 use proto::archive::Gap;
+use proto::level::Feature;
 use proto::permit::Permit;
 use proto::task::{Condition, TaskState};
-use proto::{TaskId, level};
 use task_spec::authorize;
 use task_store::Task;
 
@@ -40,7 +41,7 @@ impl Engine {
     ) -> Result<(), ApiError> {
         let (id, spec) = (task.id(), &task.spec);
         let conflict = |message: &str| Err(ApiError::new(ApiErrorKind::Conflict, message));
-        self.require(level::FOURTH, level::ARCHIVED_RETRIES_ARE)?;
+        self.require(Feature::ArchivedRetries)?;
         permit.map_or(Ok(()), |permit| authorize::retry(permit, spec))?;
         if self.db.get(id).is_some() || self.db.is_reserved(id) {
             return conflict("the task's ID is in use");

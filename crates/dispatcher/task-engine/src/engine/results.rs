@@ -6,14 +6,15 @@ use std::time::Duration;
 use coord::log::BodyRef;
 use jobs::DiscardedResult;
 use placement::Now;
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind};
+use proto::level::Feature;
 use proto::operate::Said;
 use proto::runner::TAIL_BYTES_MAX;
 use proto::schedule::Origin;
 use proto::task::{AttemptEnd, TaskState, TaskView};
 use proto::worker::{RESULT_BYTES_MAX, ResultAccess, TaskError, TaskResult, Unavailable, WaitResponse};
 use proto::workflow::Decision;
-use proto::{TaskId, level};
 use task_store::{Database, Owner, Returned, Task, TaskEvent};
 
 use super::Engine;
@@ -178,12 +179,12 @@ impl Engine {
         let tail = &tail[tail.ceil_char_boundary(tail.len().saturating_sub(TAIL_BYTES_MAX))..];
         // A step is cancelled when its run times out, and its output then explains that.
         let is_step = self.db.get(id).is_some_and(|task| task.step_of().is_some() && task.state().is_final());
-        let has_level = self.has_level(level::THIRD);
+        let stores_tails = self.has_feature(Feature::OutputTails);
         match self.db.state_of(id) {
             Some(TaskState::Succeeded) => self.db.publish(TaskEvent::Output(id, tail.to_owned())),
             Some(state)
                 if (state.is_failure() || is_step)
-                    && has_level
+                    && stores_tails
                     && self.admit_result_bytes(id, tail.len()) =>
             {
                 self.db.put_entry(Owner::Task(id), TAIL, tail);
@@ -197,7 +198,7 @@ impl Engine {
     /// # Errors
     /// The task does not exist or has not finished unsuccessfully, or the cluster's level is too low.
     pub fn acknowledge(&mut self, now: Now, prefix: &str, said: Said) -> Result<TaskView, ApiError> {
-        self.require(level::THIRD, level::NOTIFICATIONS_ARE)?;
+        self.require(Feature::Notifications)?;
         let (task, said) = (self.db.find(prefix)?, stamp(now, said)?);
         let id = task.id();
         if !task.can_be_retried() {

@@ -10,8 +10,9 @@
 //! | an outcome that it has yet to report | [`Engine::is_unsent`] |
 
 use attempts::Sent;
+use proto::NodeId;
+use proto::level::Feature;
 use proto::runner::Outcome;
-use proto::{NodeId, level};
 
 use super::Engine;
 
@@ -19,7 +20,8 @@ impl Engine {
     /// Returns true if the node runs a release that accepts the start of an attempt that has finished there, without running it.
     pub fn reuses_outcomes(&self, node: &NodeId) -> bool {
         let levels = self.settings.levels.borrow();
-        levels.members.iter().any(|member| member.node == *node && member.level < level::THIRD)
+        let mut of_node = levels.members.iter().filter(|member| member.node == *node);
+        of_node.any(|member| !Feature::ReusedIds.is_available_at(member.level))
     }
 
     /// Returns true if the outcome is for an attempt that no runner can have started for the current task with its ID.

@@ -23,8 +23,9 @@ use attempts::{Budget, Open, Sent};
 use failpoints::Bug;
 use placement::Now;
 use proto::leader::Heartbeat;
+use proto::level::Feature;
 use proto::task::AttemptEnd;
-use proto::{AttemptId, Grant, NodeId, level};
+use proto::{AttemptId, Grant, NodeId};
 
 use super::Engine;
 
@@ -85,7 +86,8 @@ impl Engine {
     fn lists_finished(&self, node: &NodeId) -> bool {
         let levels = self.settings.levels.borrow();
         let of_node = levels.members.iter().filter(|member| member.node == *node);
-        of_node.map(|member| member.level).min() >= Some(level::THIRD)
+        let lowest = of_node.map(|member| member.level).min();
+        lowest.is_some_and(|level| Feature::FinishedInHeartbeats.is_available_at(level))
     }
 
     /// Returns the attempts that may have been sent to the heartbeat's sender or its predecessors, and that it does not list.

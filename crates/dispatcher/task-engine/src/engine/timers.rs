@@ -5,8 +5,9 @@ use std::time::Duration;
 use attempts::{Sent, attempt_id};
 use clock::Instant;
 use placement::{Need, Now, Share, Timer};
+use proto::level::Feature;
 use proto::task::TaskState;
-use proto::{AttemptId, TaskId, level};
+use proto::{AttemptId, TaskId};
 use task_store::{TaskEvent, Transition};
 
 use super::Engine;
@@ -110,8 +111,8 @@ impl Engine {
         if self.has_pending_completions() {
             return;
         }
-        self.db.store_final_states(self.has_level(level::THIRD));
-        self.db.store_last_results(self.has_level(level::FOURTH));
+        self.db.store_final_states(self.has_feature(Feature::FinalStates));
+        self.db.store_last_results(self.has_feature(Feature::LastResults));
         self.enable_archive();
         self.review_archive_grace(now);
         let retention = self.measured.map_or(self.settings.retention, |(_, retention)| retention);

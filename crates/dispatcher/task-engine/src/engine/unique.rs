@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use coord::log::BodyRef;
 use placement::{Need, Now, extract_requirements};
+use proto::TaskId;
 use proto::api::{ApiError, Submission, Submitted};
 use proto::hint::Hint;
+use proto::level::Feature;
 use proto::task::{Limit, TaskSpec, TaskState};
-use proto::{TaskId, level};
 use task_store::{Task, Transition, unique_key};
 
 use super::Engine;
@@ -42,7 +43,7 @@ impl Engine {
         let unused = if is_debounced(spec) { self.debounce(now, id, spec, body) } else { body };
         self.effects.extend(unused.map(Effect::DeleteBody));
         self.note_existing(now, &submission, id);
-        if self.has_level(level::FOURTH) {
+        if self.has_feature(Feature::Aliases) {
             self.db.add_merged_key(&submission.spec, id, now.wall_ms);
         }
         Submitted::Existing { id, state: self.db.state_of(id).unwrap_or(TaskState::Queued) }

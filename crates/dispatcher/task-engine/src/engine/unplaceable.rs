@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use placement::{Need, Now, Runner, asks_for_abilities};
 use proto::api::ApiError;
+use proto::level::{self, Feature};
 use proto::operate::NodeState;
 use proto::placing::Placing;
 use proto::task::{TaskSpec, TaskState};
-use proto::{NodeId, TaskId, level};
+use proto::{NodeId, TaskId};
 use task_store::Task;
 
 use super::Engine;
@@ -32,7 +33,7 @@ impl Engine {
         if !asks_for_abilities(spec) {
             return Ok(());
         }
-        self.require(level::ABILITIES, level::ABILITIES_ARE)
+        self.require(Feature::Capabilities)
     }
 
     /// Schedules another check of a task if no node appears to offer the user or the capabilities that its command requests.

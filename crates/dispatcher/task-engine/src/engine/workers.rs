@@ -25,11 +25,12 @@ use coord::log::BodyRef;
 use placement::{Now, Seat};
 use proto::api::{ApiError, ApiErrorKind};
 use proto::finding::{Finding, finding};
+use proto::level::Feature;
 use proto::progress::{AttemptReport, Checkpoint, Progress};
 use proto::runner::Capacity;
 use proto::task::TaskSpec;
 use proto::worker::{SYNC_WAIT_MS_MAX, SyncRequest, WorkerReport};
-use proto::{AttemptId, NodeId, level};
+use proto::{AttemptId, NodeId};
 
 use super::Engine;
 use super::log_space::LogState;
@@ -69,7 +70,7 @@ impl Engine {
     /// # Errors
     /// The cluster's level is too low, or a worker cannot run such a task.
     pub(super) fn check_worker_task(&self, spec: &TaskSpec) -> Result<(), ApiError> {
-        self.require(level::THIRD, level::WORKERS_ARE)?;
+        self.require(Feature::Workers)?;
         let invalid = |message: String| ApiError::new(ApiErrorKind::Invalid, message);
         proto::operate::check_kind(&spec.kind).map_err(invalid)?;
         if spec.kind == task_spec::EXEC {
@@ -125,7 +126,7 @@ impl Engine {
             Some(worker) if worker.incarnation != id.incarnation => return taken(),
             Some(worker) if worker.seq >= request.seq => return Err(superseded()),
             Some(_) => {}
-            None => self.require(level::THIRD, level::WORKERS_ARE)?,
+            None => self.require(Feature::Workers)?,
         }
         let reported = known.and_then(|worker| worker.relay.as_ref()).map(|relay| &relay.outbox);
         if let (Some(relay), Some(caller)) = (&request.relay, principal.as_deref())

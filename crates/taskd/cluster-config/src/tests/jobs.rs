@@ -77,7 +77,7 @@ fn new_sections_and_expressions_need_the_third_level() {
         "schedule.s = { cron = '@daily', kind = 'noop', all_nodes = false }",
     ] {
         let config = good(text);
-        assert!(config.workload_level().0 == level::THIRD && !config.workload.is_empty(), "{text}");
+        assert!(config.workload_feature().level() == level::THIRD && !config.workload.is_empty(), "{text}");
         assert!(vip::config::parse(text).is_ok(), "{text}");
     }
     assert!(parse("[job]", NOW_MS).is_err() && parse("[notify]", NOW_MS).is_err());
@@ -136,7 +136,7 @@ fn a_subscription_to_a_condition_requires_the_fourth_level_and_appears_in_the_di
     for key in ["backlog_after", "failing_after", "degraded_after"] {
         let text = format!("[notify.ops]\nwebhook = 'http://127.0.0.1:1'\nevents = []\n{key} = '1m'");
         let config = parse(&text, NOW_MS).unwrap();
-        assert_eq!(config.workload_level().0, level::FOURTH);
+        assert_eq!(config.workload_feature().level(), level::FOURTH);
         assert!(crate::diff(&Default::default(), &config.workload).concat().contains(key));
     }
 }
@@ -161,7 +161,7 @@ fn each_key_for_cleanups_and_branches_requires_the_fourth_level_and_appears_in_t
     ] {
         let config =
             good(&format!("[job.j]\nstep.a.command = ['a']\nstep.b = {{ command = ['b'], {keys} }}"));
-        assert_eq!(config.workload_level().0, level::FOURTH, "{keys}");
+        assert_eq!(config.workload_feature().level(), level::FOURTH, "{keys}");
         let lines = diff(&Default::default(), &config.workload);
         assert!(lines.contains(&format!("job j: step b: {shown}")), "{lines:#?}");
     }

@@ -13,6 +13,7 @@ use config_store::{ApplyError, ConfigStore};
 use coord::LeaseTiming;
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::config::{ConfigChange, PresentWorkload};
+use proto::level::Feature;
 use proto::vip::{Applied, ConfigEntry, ConfigText};
 use tarpc::context::Context;
 use vip::config::{Config, Moved};
@@ -64,19 +65,19 @@ impl ApiServer {
             (change.owner, change.by) = (self.caller.clone(), Some(self.options.node.clone()));
         }
         let new = self.parse(&change.text).await?;
-        if let Some(feature) = new.third_level_service_feature {
-            self.require_third_level(&context, via, CallKind::Config, feature).await?;
+        if let Some(feature) = new.service_feature {
+            self.require_feature(&context, via, CallKind::Config, feature).await?;
         }
         let before = self.before(change.expected).await?;
         let old = self.parse(&before.text).await.unwrap_or_default();
         if new.workload.is_empty() && old.workload.is_empty() {
             return self.change_here(&change, None).await;
         }
-        let (level, feature) = new.workload_level();
+        let feature = new.workload_feature();
         if !new.workload.is_empty()
             && let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some())
         {
-            view.levels().require(level, feature)?;
+            feature.require(&view.levels())?;
         }
         if via == Via::Peer {
             return self.change_as_leader(context, via, change).await;
@@ -91,7 +92,7 @@ impl ApiServer {
                 // runs one.
                 if !change.dry_run && !new.workload.is_empty() {
                     let joined = self.node_state.view().filter(|view| view.cluster.is_some());
-                    joined.ok_or(error)?.levels().require(level, feature)?;
+                    feature.require(&joined.ok_or(error)?.levels())?;
                 }
                 self.change_here(&change, None).await
             }
@@ -108,7 +109,7 @@ impl ApiServer {
         via: Via,
         change: ConfigChange,
     ) -> Result<Applied, ApiError> {
-        self.leader_knows("apply jobs, schedules, quotas or notification targets")?;
+        self.leader_supports(Feature::Workload, "apply jobs, schedules, quotas or notification targets")?;
         at_leader!(self, context, via, Config, config_change(change), |handle| {
             self.change_here(&change, Some(handle))
         })

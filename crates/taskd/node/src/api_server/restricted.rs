@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use proto::api::{Api, ApiError, ApiErrorKind, ApiResponse, ListFilter, Via};
 use proto::bulk::BulkOrder;
-use proto::level;
+use proto::level::Feature;
 use proto::permit::{Action, Permit};
 use proto::task::{TaskState, TaskView};
 use tarpc::context::Context;
@@ -31,7 +31,7 @@ impl ApiServer {
         self.permit = Some(Arc::new(permit.clone()));
         let is_schedule = matches!(*action, Action::ScheduleOrder(_) | Action::Backfill(..));
         self.leader(&context, via, if is_schedule { CallKind::Schedule } else { CallKind::Write }).await?;
-        if via == Via::Client && self.leader_supports(level::FOURTH, "check permits").is_err() {
+        if via == Via::Client && self.leader_supports(Feature::Permits, "check permits").is_err() {
             Box::pin(self.check_for_old_leader(context, &permit, &mut action)).await?;
             return Box::pin(self.execute(context, via, *action)).await;
         }

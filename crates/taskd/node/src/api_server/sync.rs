@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use proto::api::{ApiError, ApiErrorKind, Via};
 use proto::failsafe::Subject;
+use proto::level::Feature;
 use proto::worker::{SYNC_WAIT_MS_MAX, Session, SyncRequest, SyncResponse};
-use proto::{AttemptId, NodeId, level};
+use proto::{AttemptId, NodeId};
 use tarpc::context::Context;
 use tokio::time::{Instant, timeout_at};
 
@@ -80,7 +81,7 @@ impl ApiServer {
         request: SyncRequest,
     ) -> Result<SyncResponse, ApiError> {
         let kind = CallKind::Sync;
-        self.require_third_level(&context, via, kind, level::WORKERS_ARE).await?;
+        self.require_feature(&context, via, kind, Feature::Workers).await?;
         match self.leader(&context, via, kind).await? {
             Leader::Here(handle) => handle.worker_sync(session, request).await,
             Leader::There(client, context, address) => {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use clock::{Instant, SharedClock};
 use dispatcher::RunnerSeen;
 use failpoints::{Bug, Failpoints};
+use proto::level::Feature;
 use proto::millis;
 use proto::operate::Operations;
 use proto::status::{FenceStatus, LogStatus, Stalls};
@@ -160,7 +161,7 @@ impl Monitor {
 /// Returns the status entry for starvation. Earlier releases would report it as a stalled component and recommend a restart, so
 /// the cluster's `level` must be known to exclude them.
 fn starvation(starved_for: Option<Duration>, level: Option<u32>) -> Option<(&'static str, Duration)> {
-    let is_supported = level.is_some_and(|level| level >= proto::level::FIFTH);
+    let is_supported = level.is_some_and(|level| Feature::StarvationReports.is_available_at(level));
     starved_for.filter(|_| is_supported).map(|span| (diagnosis::STARVED_COMPONENT, span))
 }
 

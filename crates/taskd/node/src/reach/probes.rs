@@ -8,6 +8,7 @@ use clock::SharedClock;
 use coord::{Layout, Session};
 use proto::NodeId;
 use proto::leader::{LeaderRpcClient, Padding};
+use proto::level::Feature;
 use quorum::Member;
 use tokio::sync::Mutex;
 
@@ -32,7 +33,7 @@ pub(crate) struct MemberProbe {
 impl MemberProbe {
     /// Checks that this node could lead `member`: each can connect to the other and exchange large messages.
     pub(crate) async fn run(&self, member: &Member) -> Result<(), String> {
-        if member.level < proto::level::THIRD {
+        if !Feature::ReachabilityProbes.is_available_at(member.level) {
             // Older releases close the connection at an unknown request.
             return self.connect(&member.node, &member.address, TIMEOUT).await.map(drop);
         }

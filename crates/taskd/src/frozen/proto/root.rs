@@ -20,7 +20,15 @@ pub use ::proto::leader::{Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient,
 
 #[doc(hidden)]
 pub mod level {
-pub use ::proto::level::{ABILITIES, ABILITIES_ARE, FIRST, FinishUpgrade, HOOKS, HOOKS_ARE, Levels, MemberLevel, UpgradeFinished, WORKLOAD, WORKLOAD_ARE, is_older, names, releases};
+use ::proto::level::Feature;
+pub use ::proto::level::{FIRST, FinishUpgrade, Levels, MemberLevel, UpgradeFinished, is_older, names, releases};
+
+pub const ABILITIES: u32 = Feature::Capabilities.level();
+pub const ABILITIES_ARE: &str = Feature::Capabilities.description();
+pub const HOOKS: u32 = Feature::FailureHooks.level();
+pub const HOOKS_ARE: &str = Feature::FailureHooks.description();
+pub const WORKLOAD: u32 = Feature::Workload.level();
+pub const WORKLOAD_ARE: &str = Feature::Workload.description();
 }
 
 #[doc(hidden)]

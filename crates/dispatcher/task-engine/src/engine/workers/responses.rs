@@ -3,6 +3,7 @@
 use attempts::{OpenSync, Sent, WorkerId};
 use coord::log::BodyRef;
 use placement::Now;
+use proto::level::Feature;
 use proto::task::{LostPolicy, TaskState};
 use proto::worker::{INPUTS_BYTES_MAX, ResultAccess, SyncResponse, TaskResult, WorkerStart};
 use proto::{AttemptId, NodeId};
@@ -41,7 +42,7 @@ impl Engine {
         response.backlog = worker.relay.as_ref().map(|relay| {
             relay.kinds.iter().map(|kind| (kind.clone(), self.db.backlog_of(kind).waiting())).collect()
         });
-        if response.backlog.is_some() && self.has_level(proto::level::FOURTH) {
+        if response.backlog.is_some() && self.has_feature(Feature::RetainedIds) {
             response.retained_ms = Some(self.db.ids_retained_ms(now.wall_ms));
         }
         response.lease_ms = u64::try_from(self.settings.fence_after.as_millis()).unwrap_or(u64::MAX);

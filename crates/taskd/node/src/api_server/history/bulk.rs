@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use proto::TaskId;
 use proto::api::{ApiError, ApiErrorKind, ListFilter, Via};
 use proto::bulk::{BulkAction, BulkDone, BulkOrder, append, omit, reason};
 use proto::failures::GroupScope;
+use proto::level::Feature;
 use proto::task::{TaskState, TaskView};
-use proto::{TaskId, level};
 use tarpc::context::Context;
 
 use super::{CORRUPT_FILES, History, has_corrupt_files, timed};
@@ -51,13 +52,14 @@ impl ApiServer {
             }
             // The dispatcher checks the level again, and an older leader rejects the filter.
             if let Some(view) = self.node_state.view().filter(|view| view.cluster.is_some()) {
-                view.levels().require(level::FOURTH, level::ARCHIVED_RETRIES_ARE)?;
+                Feature::ArchivedRetries.require(&view.levels())?;
             }
         }
         self.check_filter(&context, via, CallKind::Write, &order.filter).await?;
         let mut done = self.bulk_at_leader(context, via, &order, &call).await?;
         if call.is_retry(&order) {
-            let old_leader = self.leader_supports(level::FOURTH, "report purged or archived tasks");
+            let old_leader =
+                self.leader_supports(Feature::ArchivedRetries, "report purged or archived tasks");
             done.warnings.extend(old_leader.err().map(|error| error.message));
         }
         Ok(done)

@@ -21,7 +21,7 @@ use std::time::Duration;
 use proto::api::{ApiError, ApiErrorKind, Why};
 use proto::archive::{FinishedTask, TrendQuery, Trends};
 use proto::job::{RunQuery, RunView};
-use proto::level;
+use proto::level::Feature;
 use proto::task::{TaskState, TaskView};
 
 pub(super) use self::bulk::BulkCall;
@@ -55,7 +55,8 @@ impl ApiServer {
 
     /// Returns this node's archive, unless the cluster's feature level is too low for it.
     pub(super) fn active_archive(&self) -> Option<archive::Handle> {
-        let is_enabled = || self.node_state.view().is_some_and(|view| view.level >= level::THIRD);
+        let is_enabled =
+            || self.node_state.view().is_some_and(|view| Feature::Archive.is_available_at(view.level));
         self.options.archive.clone().filter(|_| is_enabled())
     }
 
