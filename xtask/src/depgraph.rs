@@ -153,9 +153,12 @@ fn violations(packages: &[Package]) -> Vec<String> {
                 "the command line belongs to the program"
             } else if from == "client"
                 && own.contains(to)
+                && !dev
                 && !["clock", "proto", "task-spec", "tls"].contains(&to)
             {
                 "a program that only submits tasks builds nothing else of taskd"
+            } else if to == "listener" && !["node", "taskd", "web"].contains(&from) && !proof {
+                "only servers accept connections"
             } else if from == "task-spec" && own.contains(to) && !["proto", "text"].contains(&to) {
                 "clients and nodes share the task document, so it uses neither"
             } else if from == "access" && own.contains(to) && to != "text" {
@@ -252,6 +255,8 @@ mod tests {
             ("node", "cli", None, "belongs to the program"),
             ("client", "node", None, "composition root"),
             ("client", "runner", None, "submits tasks"),
+            ("client", "harness", Some("dev"), ""),
+            ("doctor", "listener", None, "only servers"),
             ("addresses", "coord", None, "no cluster"),
             ("hello-tasks", "taskd", None, ""),
             ("written-for-1", "taskd", None, ""),
