@@ -26,6 +26,6 @@ impl EngineOnly {
     /// Explains why a queued task is not assigned.
     fn why_queued(&self, now: Now, id: TaskId) -> String {
         let task = self.engine.task(id).expect("retained");
-        self.engine.why_unassigned(now, &task.spec, Some(task)).0
+        self.engine.why_unassigned(now, &task.spec, Some(task)).reason
     }
 }
