@@ -32,8 +32,8 @@ pub use layout::Layout;
 mod limit;
 pub use limit::Limit;
 
-mod lone;
 mod protection;
+mod standalone;
 pub use protection::{Access, AccessError, Changed, Protection, change_access, open_node};
 
 mod resolve;

@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use crate::resolve::{self, Resolver};
-use crate::{Generation, Hosts, Server, lone};
+use crate::{Generation, Hosts, Server, standalone};
 
 /// Runs the ZooKeeper client's tasks and resolves server names. Simulations provide their own implementation.
 pub trait Host: Debug + Send + Sync {
@@ -49,7 +49,7 @@ pub trait Host: Debug + Send + Sync {
 
     /// Returns whether the server at `address` reports standalone mode. Called on a dedicated thread.
     fn stands_alone(&self, address: &SocketAddr) -> bool {
-        lone::stands_alone(address)
+        standalone::stands_alone(address)
     }
 }
 

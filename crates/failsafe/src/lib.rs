@@ -22,7 +22,6 @@
 //! **Invariant:** a node that detects that its entry or its cluster was replaced deletes its copy, and so neither makes nor uses
 //! promises.
 
-mod asking;
 mod batch;
 mod checks;
 mod driver;
@@ -33,6 +32,7 @@ mod local;
 mod options;
 mod pacing;
 mod phase;
+mod requests;
 mod revision;
 mod store;
 mod verify;

@@ -35,7 +35,7 @@ pub mod message;
 pub mod notify;
 pub mod operate;
 pub mod permit;
-pub mod placing;
+pub mod placement;
 pub mod progress;
 pub mod rollback;
 pub mod runner;

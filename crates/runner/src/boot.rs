@@ -28,7 +28,7 @@ use crate::machine;
 use crate::options::Options;
 use crate::outbox::markers::{self, Resumed};
 use crate::outbox::{Outbox, Queue};
-use crate::refusals::Refusals;
+use crate::rejections::Refusals;
 use crate::shim::tail;
 use crate::shim::wire::Order;
 use crate::store::{self, OpenError, Store};

@@ -40,7 +40,7 @@
 //!
 //! Modules in reading order: [`Options`] and [`Services`]; `phase`, `boot`, `driver` (the loop), `fence`, `deadline` and `ledger`
 //! (its decisions without IO), `suspend`, `attempt`, `process` and `in_process` (one attempt), `launcher` and [`shim`] (the
-//! process that supervises a task), `fault`, `fitness` and `check` (node health), `users`, `secrets`, `isolation`, `pids`,
+//! process that supervises a task), `fault`, `node_health` and `check` (node health), `users`, `secrets`, `isolation`, `pids`,
 //! `cgroup`, `limits`, `context` (inputs and results), `machine`, `leftovers`, `store`, `outbox` (output for the archive),
 //! `workspaces` (directories of runs), `trash` and `space` (removal of files, and a full disk).
 
@@ -56,7 +56,6 @@ mod driver;
 mod error;
 mod fault;
 mod fence;
-mod fitness;
 mod handle;
 mod in_process;
 mod incarnations;
@@ -69,6 +68,7 @@ mod link;
 mod loss;
 mod machine;
 mod metrics;
+mod node_health;
 mod options;
 mod outbox;
 mod phase;
@@ -76,7 +76,7 @@ mod pids;
 mod proc;
 mod process;
 mod readers;
-mod refusals;
+mod rejections;
 mod secrets;
 mod server;
 mod service;

@@ -26,13 +26,13 @@
 
 mod attempt;
 pub(crate) mod capture;
+mod commands;
 mod fork;
 mod init;
 mod mask;
 pub(crate) mod message;
 mod mounts;
 mod namespace;
-mod orders;
 mod program;
 mod progress;
 mod reaper;

@@ -71,7 +71,7 @@ pub mod operate {
 
 /// Rules that restrict the nodes on which a task may run.
 pub mod placing {
-    pub use ::proto::placing::{NODE_LABEL, NoTerm, Placing, Term};
+    pub use ::proto::placement::{NODE_LABEL, NoTerm, Placing, Term};
 }
 
 /// Progress reports and checkpoints of an attempt.

@@ -29,10 +29,10 @@ const PARSERS: &[(&str, &str)] = &[
     // Texts of other programs and libraries.
     ("archive/src/store/credentials.rs", "shell syntax in a credentials file"),
     ("archive/src/store/error.rs", "errors of object_store"),
-    ("coord/ensemble/src/answers.rs", "responses of ZooKeeper"),
+    ("coord/ensemble/src/responses.rs", "responses of ZooKeeper"),
     ("coord/keeper/src/server/admin_commands.rs", "the kernel's list of process limits"),
     ("coord/src/limit.rs", "errors of zookeeper-client"),
-    ("coord/src/lone.rs", "responses of ZooKeeper"),
+    ("coord/src/standalone.rs", "responses of ZooKeeper"),
     ("proto/certificates/src/pem.rs", "the markers of PEM files"),
     ("runner/src/cgroup.rs", "the kernel's cgroup files"),
     ("support/cron/src/lib.rs", "errors of croner"),

@@ -20,17 +20,17 @@
 //! | `call` | [`Recorded`]: records the requests of one connection |
 //! | `outcome` | the description of a response |
 //! | `writer` | [`Writer`] owns the thread that writes; [`Audit`] is the handle to its queue |
-//! | `refusals` | the rate limit on entries about denied requests |
+//! | `denials` | the rate limit on entries about denied requests |
 //! | `files` | numbered files and their rotation |
 //! | `search` | reads the files backwards; [`Pages`] merges the results of several nodes and of the archive |
 //! | `cursor` | reads the files forward, for the archive |
 
 mod call;
 mod cursor;
+mod denials;
 mod entry;
 mod files;
 mod outcome;
-mod refusals;
 mod search;
 mod writer;
 

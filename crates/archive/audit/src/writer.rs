@@ -13,8 +13,8 @@ use text::date_in_seconds;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::Entry;
+use crate::denials::{self, Refusals};
 use crate::files::{Files, Series};
-use crate::refusals::{self, Refusals};
 
 /// Log target of messages about the writer itself. Operators name it in `log.level`, where `audit` selects only the entries.
 const LOG_TARGET: &str = "node::audit::writer";
@@ -115,7 +115,7 @@ impl Audit {
             logged = state.refusals.log(now);
             let count = state.refusals.count(&entry.who, now);
             recorded = count.is_some();
-            if let Some(count) = count.filter(|count| *count > refusals::EACH_MAX) {
+            if let Some(count) = count.filter(|count| *count > denials::EACH_MAX) {
                 entry.detail = Some(numbered(entry.detail.take(), count));
             }
         }

@@ -10,7 +10,7 @@
 //!  ask(server, Word::Conf) ──▶ Conf ──┴─▶ Standing   quorum status and problems
 //! ```
 //!
-//! Parsing, generation and evaluation perform no I/O. Only [`ask`] connects to servers, and it returns by its deadline.
+//! Parsing, generation and evaluation perform no I/O. Only [`query`] connects to servers, and it returns by its deadline.
 
 mod members;
 pub use members::{InvalidMembers, Members, PEERS_MAX};
@@ -30,11 +30,11 @@ pub use environment::Environment;
 mod myid;
 pub use myid::{InvalidId, parse_id};
 
-mod ask;
-pub use ask::{Silence, Word, ask};
+mod query;
+pub use query::{Silence, Word, ask};
 
-mod answers;
-pub use answers::{Conf, KEEPER, Mode, Srvr};
+mod responses;
+pub use responses::{Conf, KEEPER, Mode, Srvr};
 
 mod standing;
 pub use standing::{Answer, Problem, Standing, judge, look};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::NodeId;
 use proto::job::{Job, Param, ParamType};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::{Limit, TaskSpec};
 
 use crate::params::items;

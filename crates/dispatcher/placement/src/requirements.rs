@@ -4,7 +4,7 @@
 //!
 //! A temporarily absent node still belongs to the cluster, so the log retains what nodes have advertised.
 
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::TaskSpec;
 use task_spec::Requirements;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobs::{Run, StepId};
 use placement::{Need, Runner, extract_requirements};
 use proto::level::Feature;
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::TaskState;
 use proto::{NodeId, TaskId};
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@
 //! boot, so that the task is not created again after it has been purged.
 
 use placement::{BackfillUsage, Need};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::runner::Boot;
 use proto::schedule::{Tick, TickEnd};
 use proto::{Incarnation, NodeId, ScheduleId};

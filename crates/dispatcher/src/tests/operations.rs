@@ -1,7 +1,7 @@
 //! Operator settings (drains, the pause and quotas), and placement preferences.
 
 use proto::operate::{NodeState, OperateOrder, Operations, Quota, Said};
-use proto::placing::{Placing, Term};
+use proto::placement::{Placing, Term};
 use proto::task::{LostPolicy, Rules};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use proto::TaskId;
-use proto::placing::Term;
+use proto::placement::Term;
 use proto::task::{Condition, Dependency, LostPolicy, Rate, TaskSpec};
 use serde::Serialize;
 

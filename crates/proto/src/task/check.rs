@@ -2,7 +2,7 @@
 
 use super::{Rules, TaskSpec};
 use crate::PAYLOAD_BYTES_MAX;
-use crate::placing::Placing;
+use crate::placement::Placing;
 
 /// The error returned when a [`TaskSpec`] is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{QueueKeys, TaskState};
 use crate::TaskId;
 use crate::job::{FanOut, JobName, StepOf};
-use crate::placing::Placing;
+use crate::placement::Placing;
 
 /// Rules that control when a task may start and when it is terminated early. They are separate from the rest of the
 /// [`TaskSpec`](super::TaskSpec) because most tasks have none.

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::job::{self, FanOut};
 use proto::millis;
-use proto::placing::{Placing, Term};
+use proto::placement::{Placing, Term};
 use proto::task::{ExecPayload, Limit, LostPolicy, PidNamespace, QueueKeys, Rate, Rules, TaskSpec};
 
 use crate::declare::declare;

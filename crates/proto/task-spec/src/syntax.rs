@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use proto::job::JobName;
-use proto::placing::Term;
+use proto::placement::Term;
 use proto::task::{Condition, LostPolicy, PidNamespace, Rate};
 
 /// Type of a single value, from which each format derives how the value is written.

@@ -13,7 +13,7 @@ use crate::attempt::{Ended, NodeProblem};
 use crate::blocking::{blocking, try_blocking};
 use crate::check;
 use crate::fault::Fault;
-use crate::fitness::CHECK_TIMEOUT;
+use crate::node_health::CHECK_TIMEOUT;
 use crate::{secrets, users};
 
 /// Interval between two quick inspections of an idle node's disk and shim binary.

@@ -15,7 +15,7 @@ use proto::runner::Outcome;
 use proto::task::AttemptEnd;
 
 use super::capture::Capture;
-use super::orders::Orders;
+use super::commands::Orders;
 use super::server::Pool;
 use super::supervise::{NotStarted, Observed, Shim, Supervisor};
 use super::tail::Tail;

@@ -17,8 +17,8 @@ use proto::runner::NODE_STOPPED;
 use proto::task::{AttemptEnd, Leftovers, Usage};
 
 use super::capture::Capture;
+use super::commands::Orders;
 use super::namespace::Init;
-use super::orders::Orders;
 use super::progress::ProgressPipe;
 use super::server::Pool;
 use super::stage::Streams;

@@ -1,8 +1,8 @@
 //! `taskd cert`: manages the cluster's CA and the bundles of nodes and clients, without contacting a node.
 
 mod bundles;
+mod directory;
 mod files;
-mod folder;
 mod present;
 mod show;
 #[cfg(test)]
@@ -14,7 +14,7 @@ use certificates::{Authority, day};
 use serde_json::json;
 
 pub(super) use self::bundles::{client, nodes};
-use self::folder::{Folder, Issued};
+use self::directory::{Folder, Issued};
 pub(super) use self::show::show;
 use super::args::CaArgs;
 use super::failure::Failure;
@@ -38,7 +38,7 @@ pub(super) fn ca(output: Output, args: &CaArgs) -> Result<Exit, Failure> {
     let issued = folder.issued()?;
     let mut gone = Vec::new();
     let (ca, changed, hint) = match present {
-        None if changes => return Err(folder::no_authority(folder.path())),
+        None if changes => return Err(directory::no_authority(folder.path())),
         None if !issued.is_empty() => return Err(lost(folder.path())),
         None if args.dir.path.is_none() && Path::new(NODE).exists() => return Err(second()),
         None => {

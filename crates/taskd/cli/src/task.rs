@@ -6,7 +6,7 @@ use client::{Client, JobCalls as _};
 use proto::audit::AuditEntry;
 use proto::gate::Signal;
 use proto::job::is_run;
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{Attempt, Retries, TaskSpec, TaskState, TaskView};
 use view::Timeline;
 

@@ -15,7 +15,7 @@ use text::counted;
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::phrases::span;
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a storage server.
 const FAILING_MAX: Duration = Duration::from_secs(60);

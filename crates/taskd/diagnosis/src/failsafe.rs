@@ -10,7 +10,7 @@ use crate::finding::Finding;
 use crate::input::{Link, StatusInput};
 use crate::members::UNREACHABLE;
 use crate::phrases::span;
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// The time after which a pending node is reported. With the default fence, a sponsor that has just crashed needs half of it.
 const PENDING_MAX: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@ use proto::NodeId;
 use proto::status::Condition;
 
 use crate::message::{about, advises_waiting};
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// A problem of the cluster, and a hint for solving it.
 pub(crate) struct Finding {

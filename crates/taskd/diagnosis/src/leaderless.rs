@@ -12,7 +12,7 @@ use crate::input::{Holder, InLine, Link, Rollback, StatusInput, TermState, Work}
 use crate::members::UNREACHABLE;
 use crate::message::about;
 use crate::phrases::{failed_terms, name, span};
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// Additional time, besides session timeout and tick, that it can take to replace a lost leader.
 pub(crate) const EXPIRY_SLACK: Duration = Duration::from_millis(500);

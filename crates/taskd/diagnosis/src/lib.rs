@@ -29,7 +29,7 @@
 //! | `notes` | facts that are not problems |
 //! | [`health`] | liveness, readiness and leadership checks |
 //! | `message` | the texts that nodes parse in each other's status |
-//! | `finding`, `remedy`, `phrases` | the building blocks of messages |
+//! | `finding`, `suggestion`, `phrases` | the building blocks of messages |
 
 pub mod health;
 pub mod input;
@@ -48,9 +48,9 @@ mod notes;
 mod notifications;
 mod phrases;
 mod problems;
-mod remedy;
 mod stalled_work;
 mod stalls;
+mod suggestion;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -59,6 +59,6 @@ pub use failsafe::failsafe_status;
 pub use members::{adopt_members, merge_response};
 pub use message::{MemberNote, MemberRole};
 pub use notifications::target_problems;
-pub use remedy::is_plain;
 pub use stalls::STARVED_COMPONENT;
+pub use suggestion::is_plain;
 pub use summary::{complete, why_no_leader};

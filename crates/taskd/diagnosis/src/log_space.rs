@@ -5,7 +5,7 @@ use proto::status::{CoordinationKind, LogLimit};
 use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::phrases::name;
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// The usage of the task log's space, in percent, from which the status reports a problem.
 const BUDGET_ALARM: u64 = 80;

@@ -10,7 +10,7 @@ use crate::finding::Finding;
 use crate::input::StatusInput;
 use crate::leaderless::EXPIRY_SLACK;
 use crate::phrases::{failed_terms, name, span};
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// Largest difference between the requested and the granted session timeout that is not reported, because servers round to
 /// milliseconds.

@@ -11,7 +11,7 @@ use proto::status::ClusterStatus;
 use crate::finding::Finding;
 use crate::input::{StatusInput, TargetProblem};
 use crate::phrases::span;
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// The duration from which a failure degrades the cluster. It is longer than a restart of a receiver.
 const FAILING_MAX: Duration = Duration::from_secs(60);

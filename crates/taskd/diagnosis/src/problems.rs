@@ -16,7 +16,7 @@ use crate::input::StatusInput;
 use crate::members::{OPEN, UNREACHABLE};
 use crate::message::{MemberNote, sessionless};
 use crate::phrases::{apart, clock_of, span};
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 use crate::{encryption, exclusion, log_space};
 
 /// The maximum spread of the nodes' clock offsets, in milliseconds, at which a common offset is attributed to the coordination

@@ -10,7 +10,7 @@ use crate::members;
 use crate::notes::{notes, operator_settings};
 use crate::phrases::span;
 use crate::problems::findings;
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 
 /// Diagnoses the cluster and completes the status with the result.
 pub fn complete(mut status: ClusterStatus, mut input: StatusInput) -> ClusterStatus {

@@ -26,7 +26,7 @@ use crate::input::{
     TermState, Timing, VipProblem, Vips, WedgedFor, Work,
 };
 use crate::members::{self, UNREACHABLE};
-use crate::remedy::Remedy;
+use crate::suggestion::Remedy;
 use crate::summary::diagnose;
 
 fn node(name: &str) -> NodeId {

@@ -9,8 +9,8 @@ use proto::status::{ClusterStatus, CoordinationKind};
 use tls::Tls;
 use tunnel::Tunnel;
 
+use crate::checks;
 use crate::facts::zookeeper::{self, Server};
-use crate::judge;
 use crate::protected::{Kind, Protected};
 use crate::report::Report;
 use crate::settings::Settings;
@@ -123,11 +123,11 @@ pub(crate) fn judge(
         None => config.access.file.is_some() || config.access.open == Some(false) || is_private,
     };
     let mut parts =
-        vec![judge::zookeeper::ensemble(servers, members), judge::server::servers(servers, config)];
+        vec![checks::zookeeper::ensemble(servers, members), checks::server::servers(servers, config)];
     // The node's timing settings are unknown without its configuration file.
-    parts.extend(settings.is_known().then(|| judge::zookeeper::timing(servers, config)));
+    parts.extend(settings.is_known().then(|| checks::zookeeper::timing(servers, config)));
     parts.push(match &seen.exposed {
-        Ok(exposed) => judge::server::exposure(exposed, &config.coordination, has_rules),
+        Ok(exposed) => checks::server::exposure(exposed, &config.coordination, has_rules),
         Err(why) => Report::unchecked("ZooKeeper's ACLs", why),
     });
     Report::all(parts)

@@ -9,13 +9,13 @@ use client::{CallError, Client};
 use node_config::{Config, Coordination, Tls};
 use proto::status::ClusterStatus;
 
+use crate::checks;
+use crate::checks::addresses::Right;
+use crate::checks::permissions::Users;
 use crate::coordination;
 use crate::facts::archive::{self, Archive};
 use crate::facts::unit::Unit;
 use crate::facts::{certificate, clock, network, packages, permissions, sync, volume};
-use crate::judge;
-use crate::judge::addresses::Right;
-use crate::judge::permissions::Users;
 use crate::node::Own;
 use crate::report::Report;
 use crate::schedule_owners;
@@ -49,7 +49,7 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
     };
     let key_stores = seen.as_ref().map(|seen| seen.key_stores(&settings.config)).unwrap_or_default();
     let key_stores =
-        read(move || judge::permissions::permissions(&permissions::read(key_stores), Users::default()));
+        read(move || checks::permissions::permissions(&permissions::read(key_stores), Users::default()));
     // The machine's report already lists this check.
     let key_stores = Report { findings: key_stores.await.unwrap_or_default().findings, ..Report::default() };
     let is_private = own.directory.as_ref().is_some_and(|found| found.is_private);
@@ -65,9 +65,9 @@ pub async fn everything(settings: &Settings, client: &Client) -> Report {
         _ => Report::default(),
     };
     let cluster = match &cluster {
-        Ok(status) => judge::cluster::cluster(status),
+        Ok(status) => checks::cluster::cluster(status),
         Err(_) if settings.is_known() && own.has_run && own.daemon.is_none() => {
-            judge::cluster::down(&settings.name(), own.unit.as_ref().map(|unit| unit.name.as_str()))
+            checks::cluster::down(&settings.name(), own.unit.as_ref().map(|unit| unit.name.as_str()))
         }
         Err(why) => Report::unchecked("cluster", why),
     };
@@ -101,11 +101,11 @@ async fn look(settings: &Settings) -> (Report, Own) {
         within("clock", read_clock),
         within("disk", move || read_volume(&of_volume)),
         measure(&dir),
-        within("packages", || judge::packages::packages(packages::has_taskwarrior(Path::new("/")))),
+        within("packages", || checks::packages::packages(packages::has_taskwarrior(Path::new("/")))),
         read(network::read),
         read(move || Own::read(&of_node)),
     );
-    let mut parts = vec![judge::configuration(settings), clock, disk, speed, packages];
+    let mut parts = vec![checks::configuration(settings), clock, disk, speed, packages];
     let Some(own) = own else {
         parts.push(Report::unchecked("data directory", timed_out()));
         return (Report::all(parts), Own::default());
@@ -117,16 +117,16 @@ async fn look(settings: &Settings) -> (Report, Own) {
     let is_known = settings.is_known();
     let (data, access, relays, running, credentials, certificate) = tokio::join!(
         run("data directory", |own, _| own.data(), true),
-        run(judge::permissions::CHECK, Own::access, true),
-        run(judge::relays::CHECK, Own::relays, true),
-        run(judge::running::CHECK, Own::running, is_known),
+        run(checks::permissions::CHECK, Own::access, true),
+        run(checks::relays::CHECK, Own::relays, true),
+        run(checks::running::CHECK, Own::running, is_known),
         run("credentials", |_, settings| read_credentials(&settings.config.coordination), is_known),
         run("certificate", |_, settings| read_certificate(&settings.config.tls), is_known),
     );
     parts.extend([running, data]);
-    parts.extend(own.units.iter().map(|unit| judge::unit::unit(unit, config)));
+    parts.extend(own.units.iter().map(|unit| checks::unit::unit(unit, config)));
     parts.push(match &own.daemon {
-        Some(daemon) => judge::limits::limits(daemon, config),
+        Some(daemon) => checks::limits::limits(daemon, config),
         None => Report::unchecked("limits", format!("no running node uses {}", dir.display())),
     });
     if let Some(network) = network {
@@ -137,9 +137,9 @@ async fn look(settings: &Settings) -> (Report, Own) {
         let in_program = network::has_file_capabilities(&program).unwrap_or(false);
         let is_root = own.daemon.as_ref().map_or(network.is_root, |daemon| daemon.user == 0);
         let right = Right::of(unit, is_root, &program, in_program);
-        parts.push(judge::addresses::addresses(&config.vip, &network, &right));
+        parts.push(checks::addresses::addresses(&config.vip, &network, &right));
     }
-    parts.extend(is_known.then(|| judge::access::access(settings, own.directory.as_ref())));
+    parts.extend(is_known.then(|| checks::access::access(settings, own.directory.as_ref())));
     parts.extend([access, relays, credentials, certificate]);
     (Report::all(parts), own)
 }
@@ -173,14 +173,14 @@ async fn examine_archive(
 ) -> Report {
     let of_user = own.clone();
     let user = read(move || of_user.user()).await.flatten();
-    let context = judge::archive::Context {
+    let context = checks::archive::Context {
         user: user.as_ref().map(|(uid, name)| (*uid, name.as_str())),
         unit: own.unit.as_ref(),
         is_running: own.daemon.is_some(),
-        cluster: status.map(judge::archive::Cluster::of),
+        cluster: status.map(checks::archive::Cluster::of),
     };
-    let unchecked = archive.is_none().then(|| Report::unchecked(judge::archive::CHECK, timed_out()));
-    let report = judge::archive::archive(&archive.unwrap_or_default(), &settings.config, context);
+    let unchecked = archive.is_none().then(|| Report::unchecked(checks::archive::CHECK, timed_out()));
+    let report = checks::archive::archive(&archive.unwrap_or_default(), &settings.config, context);
     Report::all([report, unchecked.unwrap_or_default()])
 }
 
@@ -193,13 +193,13 @@ fn read_credentials(settings: &Coordination) -> Report {
             format!("cannot read {}; run taskd doctor as root", file.display()),
         );
     }
-    judge::access::credentials(file, settings.auth().err())
+    checks::access::credentials(file, settings.auth().err())
 }
 
 /// Examines the node's certificate, if it has one.
 fn read_certificate(tls: &Tls) -> Report {
     match certificate::read(tls) {
-        Ok(Some(found)) => judge::certificate::certificate(&found, ::clock::BootClock.wall().0),
+        Ok(Some(found)) => checks::certificate::certificate(&found, ::clock::BootClock.wall().0),
         Ok(None) => Report::default(),
         Err(why) => Report::unchecked("certificate", why),
     }
@@ -207,7 +207,7 @@ fn read_certificate(tls: &Tls) -> Report {
 
 fn read_clock() -> Report {
     match clock::read() {
-        Ok(state) => Report::all([judge::clock::clock(&state), judge::clock::zone(&state)]),
+        Ok(state) => Report::all([checks::clock::clock(&state), checks::clock::zone(&state)]),
         Err(error) => {
             Report::unchecked("clock", format!("cannot read the state of the kernel clock: {error}"))
         }
@@ -216,13 +216,13 @@ fn read_clock() -> Report {
 
 fn read_volume(config: &Config) -> Report {
     let dir = &config.node.data_dir;
-    let keeper = config.coordination.embedded.then(|| judge::data::Keeper {
+    let keeper = config.coordination.embedded.then(|| checks::data::Keeper {
         budget_bytes: config.tasks.log_bytes_budget,
         reserve_bytes: config.tasks.log_bytes_reserve,
         used_bytes: volume::keeper_bytes(dir),
     });
     match volume::read(dir) {
-        Ok(volume) => judge::data::volume(&volume, keeper),
+        Ok(volume) => checks::data::volume(&volume, keeper),
         Err(error) => Report::unchecked("disk", format!("cannot inspect {}: {error}", dir.display())),
     }
 }
@@ -236,7 +236,7 @@ async fn measure(dir: &Path) -> Report {
         (sync::median(&place), place)
     });
     match measured.await {
-        Some((Ok(median), place)) => judge::data::speed(&place, median),
+        Some((Ok(median), place)) => checks::data::speed(&place, median),
         Some((Err(error), place)) if error.kind() == ErrorKind::PermissionDenied => Report::unchecked(
             CHECK,
             format!("cannot write to {}; run taskd doctor as root or as the node's user", place.display()),
@@ -244,7 +244,7 @@ async fn measure(dir: &Path) -> Report {
         Some((Err(error), place)) => {
             Report::unchecked(CHECK, format!("cannot write to {}: {error}", place.display()))
         }
-        None => judge::data::speed(dir, READ_WITHIN),
+        None => checks::data::speed(dir, READ_WITHIN),
     }
 }
 

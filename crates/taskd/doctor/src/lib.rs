@@ -7,7 +7,7 @@
 //! ```
 //!
 //! **Invariant:** facts come from small readers in `facts`, and only `examine`, `node`, `coordination`, `schedule_owners` and
-//! `settings` call them. The checks in `judge` are pure functions.
+//! `settings` call them. The checks in `checks` are pure functions.
 //!
 //! **Invariant:** every reader has a deadline, and readers run concurrently.
 //!
@@ -29,7 +29,7 @@
 )]
 
 mod settings;
-pub use judge::data::keeper_disk_bytes;
+pub use checks::data::keeper_disk_bytes;
 pub use settings::Settings;
 
 mod report;
@@ -38,9 +38,9 @@ pub use report::{Finding, Fine, Note, Report, Severity, Unchecked};
 mod examine;
 pub use examine::{everything, machine};
 
+mod checks;
 mod coordination;
 mod facts;
-mod judge;
 mod node;
 mod protected;
 mod schedule_owners;

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use access::Rules;
 use node_config::{Applied, Config};
 
+use crate::checks;
+use crate::checks::exec::TaskUser;
+use crate::checks::permissions::Users;
 use crate::facts::daemon::{self, Daemon};
 use crate::facts::directory::{self, Directory};
 use crate::facts::unit::{self, Unit};
 use crate::facts::{permissions, relays, users};
-use crate::judge;
-use crate::judge::exec::TaskUser;
-use crate::judge::permissions::Users;
 use crate::protected::{self, Kind, Protected};
 use crate::report::Report;
 use crate::settings::{Settings, is_same_file};
@@ -68,7 +68,7 @@ impl Own {
     pub(crate) fn data(&self) -> Report {
         let Some(directory) = &self.directory else { return Report::default() };
         let user = self.user().filter(|_| !self.is_managed(&directory.path));
-        judge::data::directory(directory, user.as_ref().map(|(uid, name)| (*uid, name.as_str())))
+        checks::data::directory(directory, user.as_ref().map(|(uid, name)| (*uid, name.as_str())))
     }
 
     /// Examines the users of tasks, and the permissions of everything that grants access.
@@ -95,8 +95,8 @@ impl Own {
             |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         paths.extend(protected::of_commands(variable));
         Report::all([
-            judge::exec::users(&task_users, node, has_submitters),
-            judge::permissions::permissions(&permissions::read(paths), Users { node, tasks: &tasks }),
+            checks::exec::users(&task_users, node, has_submitters),
+            checks::permissions::permissions(&permissions::read(paths), Users { node, tasks: &tasks }),
         ])
     }
 
@@ -112,17 +112,17 @@ impl Own {
         let Some(rules) = rules else { return Report::default() };
         let found = relays::read();
         if settings.is_known() {
-            return judge::relays::relays(&found, config, &rules);
+            return checks::relays::relays(&found, config, &rules);
         }
         // A node that was started with flags uses the default ports, unless a flag has changed them.
         let mut assumed = config.clone();
         assumed.http.listen = Some(format!("127.0.0.1:{}", node_config::HTTP_PORT));
         assumed.node.socket = Some("/taskd.sock".into());
-        let report = judge::relays::relays(&found, &assumed, &rules);
+        let report = checks::relays::relays(&found, &assumed, &rules);
         if report.findings.is_empty() && !found.is_empty() {
             let reason =
                 "only the default ports were checked; specify the node configuration file with --config FILE";
-            return Report::unchecked(judge::relays::CHECK, reason);
+            return Report::unchecked(checks::relays::CHECK, reason);
         }
         report
     }
@@ -156,7 +156,7 @@ impl Own {
     /// Compares the running node with its configuration file.
     pub(crate) fn running(&self, settings: &Settings) -> Report {
         let (Some(daemon), Ok(file)) = (&self.daemon, &settings.file) else { return Report::default() };
-        let unchecked = |reason: String| Report::unchecked(judge::running::CHECK, reason);
+        let unchecked = |reason: String| Report::unchecked(checks::running::CHECK, reason);
         let (pid, name) = (daemon.pid, settings.name());
         let applied = match Applied::load(&daemon.data_dir) {
             Ok(applied) => applied,
@@ -178,6 +178,6 @@ impl Own {
         }
         let Some(current) = Applied::of(file) else { return unchecked(format!("cannot parse {name}")) };
         let unit = self.unit.as_ref().map(|unit| unit.name.as_str());
-        judge::running::running(&applied.changes(&current), &name, pid, unit)
+        checks::running::running(&applied.changes(&current), &name, pid, unit)
     }
 }

@@ -6,7 +6,7 @@ use std::num::NonZero;
 use std::path::PathBuf;
 
 use proto::NodeId;
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::socket_address;

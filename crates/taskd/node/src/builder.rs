@@ -9,7 +9,7 @@ use failpoints::Failpoints;
 use futures::future::BoxFuture;
 use instruments::Counter;
 use proto::Incarnation;
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use rand::RngExt;
 
 use crate::archiving;

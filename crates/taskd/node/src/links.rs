@@ -10,7 +10,7 @@ use proto::hello::Service;
 use proto::leader::{
     Heartbeat, HeartbeatReply, LeaderRpc, LeaderRpcClient, NotLeading, OutcomeReport, Padding,
 };
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::{AttemptId, NodeId};
 use quorum::{Marks, View};
 use runner::LinkError;

@@ -17,11 +17,11 @@
 //! | `slots` | [`Slots`]: the connection limit, and eviction of idle connections |
 //! | `long_polls` | separate connection limits for workers and waiting clients |
 //! | `activity` | whether a connection is idle, and its timeouts |
-//! | `patient` | write timeouts and half-closed connections |
+//! | `timeout_stream` | write timeouts and half-closed connections |
 //! | `repoll` | keeps a connection that wakes itself on its thread |
 //! | `browser` | rejects cross-site requests and DNS rebinding |
 //! | `proxy` | recognizes requests that a reverse proxy has forwarded |
-//! | `visitor` | identifies the caller by bearer token, cookie, or the connection's user |
+//! | `caller` | identifies the caller by bearer token, cookie, or the connection's user |
 //! | `problem` | errors as `application/problem+json` |
 //! | `read` | extractors for a request's path, query and body |
 //! | `api` | the endpoints under `/v1` |
@@ -36,6 +36,7 @@ mod activity;
 mod api;
 mod backend;
 mod browser;
+mod caller;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod health;
@@ -43,7 +44,6 @@ mod hub;
 mod long_polls;
 mod metrics;
 mod page;
-mod patient;
 mod problem;
 mod proxy;
 mod read;
@@ -53,7 +53,7 @@ mod slots;
 mod sse;
 #[cfg(test)]
 mod tests;
-mod visitor;
+mod timeout_stream;
 
 pub use backend::{Answered, Backend, Calls, Check, CheckError, Intent, Permits, Right, Session};
 pub use proxy::{Proxied, ProxyError};

@@ -5,9 +5,9 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Extension, Router};
 
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::server::Site;
-use crate::visitor::Visitor;
 
 pub(crate) fn routes() -> Router {
     Router::new().route("/metrics", get(metrics))

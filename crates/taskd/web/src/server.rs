@@ -28,11 +28,11 @@ use crate::backend::Backend;
 use crate::browser::{self, Names};
 use crate::hub::Hub;
 use crate::long_polls::LongPolls;
-use crate::patient::Patient;
 use crate::problem::{Answer, Problem};
 use crate::read::Reserved;
 use crate::repoll::repoll;
 use crate::slots::Slot;
+use crate::timeout_stream::Patient;
 use crate::{api, health, metrics, page};
 
 /// Upper bounds on the time and the bytes for discarding the rest of a rejected request.

@@ -4,12 +4,12 @@
 //! their results come back as events. Writing and removing addresses are direct calls of about 50 µs each.
 
 mod cluster;
+mod commands;
 mod failsafe;
 mod jobs;
 mod lease;
 mod local;
 mod machine;
-mod orders;
 mod prepare;
 mod publish;
 mod repeats;
@@ -45,11 +45,11 @@ use crate::store::{Change, Followers, Store};
 use crate::view::{EVENTS_MAX, View};
 
 use cluster::Cluster;
+use commands::Placing;
 use failsafe::Asking;
 use futures::future::OptionFuture;
 use jobs::Job;
 use local::Local;
-use orders::Placing;
 pub(crate) use prepare::Prepared;
 
 /// Upper bound on the queued messages about leases and address conflicts. The tasks that send them wait while the queue is full.

@@ -26,8 +26,8 @@
 //! became idle recently is passed over for the rest of the time. Of the commands, it sees only the assignments that were written
 //! for them. A failback delay starts again under a new leader.
 
+mod commands;
 mod decide;
-mod orders;
 mod running;
 mod watch;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coord::{Node, SessionId};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::vip::{Backend, ConfigText, Drained, NodeReport, ServiceName};
 use proto::{Incarnation, NodeId};
 use serde::Serialize;

@@ -7,7 +7,7 @@ use super::rules::{Call, NO_NODES};
 use super::scenario::{Bug, Goal};
 use super::world::{Cluster, Round, Stepper, Tenure};
 
-/// The number of trials in `failsafe::asking`.
+/// The number of trials in `failsafe::requests`.
 const TRIALS_MAX: usize = 3;
 
 impl Stepper<'_> {

@@ -1,7 +1,7 @@
 //! Failsafe mode (ADR 25): three machines, and one virtual IP service or one attempt.
 //!
 //! ```text
-//!  search ── World ─┬─ holding    the service, the attempt and rounds of promises; mirrors `failsafe::asking`
+//!  search ── World ─┬─ holding    the service, the attempt and rounds of promises; mirrors `failsafe::requests`
 //!     │             ├─ driver     sessions and the roster; mirrors `failsafe::driver`
 //!     └─ recovery   └─ machine    daemons, disks and operators; mirrors `failsafe::local` and `failsafe::leave`
 //!                        all call `rules`: the production `Ledger`, `Roster`, `Owner` and `conclude`

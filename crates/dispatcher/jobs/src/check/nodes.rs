@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use proto::job::{Job, Param};
 use proto::level::Feature;
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::Limit;
 
 use super::{EXEC, Report, placeholders};

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use proto::NodeId;
 use proto::job::{Job, JobStep, StepOf};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::{Limit, TaskSpec};
 
 use super::{Run, StepId};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::TaskId;
 use proto::job::{PAYLOAD_BYTES_MAX, step_of};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::{ExecPayload, TaskSpec};
 use serde_json::Value;
 

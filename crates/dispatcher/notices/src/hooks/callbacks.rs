@@ -4,7 +4,7 @@
 //! callback receives when it starts. If an operator retries the failed task first, the callback waits for the new outcome.
 
 use proto::TaskId;
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{Condition, Dependency, Rules, TaskSpec, TaskState};
 use task_engine::{Control, Now};
 use task_store::Task;

@@ -3,7 +3,7 @@
 use placement::Runner;
 use proto::api::{Submission, Submitted};
 use proto::operate::{OperateOrder, Quota, Said};
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::runner::Capacity;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 use proto::{TaskId, hook, level};

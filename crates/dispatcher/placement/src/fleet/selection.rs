@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use proto::NodeId;
-use proto::placing::Placing;
+use proto::placement::Placing;
 
 use super::{Fleet, Runner};
 use crate::queue::{ANY, ClassId, Label, Need, Parked, Place};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::placing::Term;
+use proto::placement::Term;
 use proto::task::TaskSpec;
 
 /// Key and value of a label.
@@ -114,7 +114,7 @@ impl From<TaskPlace> for Place {
 
 #[cfg(test)]
 mod tests {
-    use proto::placing::Placing;
+    use proto::placement::Placing;
     use proto::task::Rules;
 
     use super::*;

@@ -2,7 +2,7 @@
 
 use proto::ScheduleId;
 use proto::operate::{OperateOrder, Said};
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::runner::{Capacity, NodeFault};
 use proto::schedule::{Overlap, ScheduleName, ScheduleOrder, ScheduleSpec};
 use proto::status::LogStatus;

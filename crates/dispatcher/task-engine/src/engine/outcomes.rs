@@ -5,7 +5,7 @@ use std::time::Duration;
 use attempts::retry::{self, FAULTS_MAX, Next};
 use attempts::{Budget, Open, Sent, attempt_id};
 use placement::{Now, Timer};
-use proto::placing::NODE_LABEL;
+use proto::placement::NODE_LABEL;
 use proto::task::{Attempt, AttemptEnd, LostPolicy, TaskState};
 use proto::{AttemptId, NodeId};
 use rand::RngExt;

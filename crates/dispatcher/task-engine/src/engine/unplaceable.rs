@@ -8,7 +8,7 @@ use placement::{Need, Now, Runner, asks_for_abilities};
 use proto::api::ApiError;
 use proto::level::{self, Feature};
 use proto::operate::NodeState;
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{TaskSpec, TaskState};
 use proto::{NodeId, TaskId};
 use task_store::Task;

@@ -318,7 +318,7 @@ fn why_unsuited<'a>(need: &Need, runners: impl Iterator<Item = &'a Runner>) -> E
     let slots = if need.slots > 1 { format!(" and has {} slots", need.slots) } else { String::new() };
     let terms = terms.join(", ");
     let reason = format!("no node that runs tasks of kind {:?} matches {terms}{slots}", need.kind);
-    let hint = match need.labels.iter().find(|(key, _)| key.as_str() == proto::placing::NODE_LABEL) {
+    let hint = match need.labels.iter().find(|(key, _)| key.as_str() == proto::placement::NODE_LABEL) {
         Some((_, node)) => Hint::StartNamedNode(node.clone()),
         None => Hint::StartMatchingNode(terms),
     };

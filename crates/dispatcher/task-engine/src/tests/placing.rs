@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proto::TaskId;
 use proto::operate::{OperateOrder, Quota, Said};
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{Limit, Rules, TaskSpec};
 
 use super::Cluster;

@@ -1,7 +1,7 @@
 //! Waiting tasks add no dispatch cost for other tasks, as counted with ten times as many tasks, classes, locks and nodes.
 
 use proto::operate::{OperateOrder, Quota};
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{Limit, Rules, TaskSpec, TaskState};
 
 use super::Cluster;

@@ -1,6 +1,6 @@
 //! Detects that an idempotency key was reused for a different task, even after the first task has been purged.
 
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{QueueKeys, Rules, TaskSpec, TaskState};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -1,7 +1,7 @@
 //! Size estimates for tasks in records and responses.
 
 use proto::FRAME_BYTES_MAX;
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{AttemptEnd, QueueKeys, TaskSpec};
 
 use super::Task;

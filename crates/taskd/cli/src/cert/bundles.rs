@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use certificates::{Authority, Facts, MakeError, Participant, day};
 use serde_json::{Value, json};
 
-use super::folder::{Folder, Issued, no_authority};
+use super::directory::{Folder, Issued, no_authority};
 use super::present::{Present, judge};
 use super::{files, not_made, own_bundle};
 use crate::args::{ClientCertArgs, MakeArgs, NodeCertArgs};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use certificates::{Facts, NODE_NAME, ReadError, belongs_to, day, read, read_key};
 use serde_json::{Value, json};
 
-use super::{files, folder, own_bundle};
+use super::{directory, files, own_bundle};
 use crate::args::ShowCertArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ enum Key {
 
 pub(crate) fn show(output: Output, args: &ShowCertArgs) -> Result<Exit, Failure> {
     let (certificates, key) = match &*args.files {
-        [] => own(&folder::path(args.dir.path.as_deref()))?,
+        [] => own(&directory::path(args.dir.path.as_deref()))?,
         files => of(files)?,
     };
     let json = || json!({ "certificates": certificates.iter().map(structured).collect::<Vec<_>>(), "key": key.into_str() });
@@ -41,9 +41,9 @@ pub(crate) fn show(output: Output, args: &ShowCertArgs) -> Result<Exit, Failure>
 
 /// Returns the local CA with all certificates that it has signed, or else the bundle at one of the default paths.
 fn own(ca: &Path) -> Result<(Vec<Facts>, Key), Failure> {
-    if let Some(authority) = folder::authority(ca)? {
+    if let Some(authority) = directory::authority(ca)? {
         let own = [Some(authority.certificate()), authority.former()].into_iter().flatten().cloned();
-        return Ok((own.chain(folder::issued(ca)?.into_iter().map(|one| one.facts)).collect(), Key::None));
+        return Ok((own.chain(directory::issued(ca)?.into_iter().map(|one| one.facts)).collect(), Key::None));
     }
     let places = [
         std::env::var_os("TASKD_CERT").map(PathBuf::from),
@@ -52,7 +52,7 @@ fn own(ca: &Path) -> Result<(Vec<Facts>, Key), Failure> {
     ];
     match places.into_iter().flatten().find(|place| place.exists()) {
         Some(place) => of(&[place]),
-        None => Err(folder::no_authority(ca)),
+        None => Err(directory::no_authority(ca)),
     }
 }
 

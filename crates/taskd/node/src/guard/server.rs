@@ -1,7 +1,7 @@
 //! The API for one connection: authorizes each call, and redacts its response.
 
 mod admit;
-mod answer;
+mod response;
 
 use std::fmt;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use proto::TaskId;
 use proto::api::{Submission, Via};
-use proto::placing::Placing;
+use proto::placement::Placing;
 use proto::task::{Rules, TaskSpec};
 
 use super::super::released::release::Release;

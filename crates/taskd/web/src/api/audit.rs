@@ -7,9 +7,9 @@ use proto::audit::AuditFilter;
 use serde::Deserialize;
 
 use super::{READ_WITHIN, Shown};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::{Asked, Flag};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/audit", get(list))

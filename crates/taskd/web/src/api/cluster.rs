@@ -9,9 +9,9 @@ use proto::operate::{OperateOrder, Said};
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::Body;
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

@@ -9,9 +9,9 @@ use proto::config::ConfigChange;
 use serde::Deserialize;
 
 use super::{READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Text};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/config", get(show).put(apply))

@@ -7,11 +7,11 @@ use axum::{Extension, Router};
 use futures::stream;
 use serde::Deserialize;
 
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::Asked;
 use crate::server::Site;
 use crate::sse;
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/events", get(listen))

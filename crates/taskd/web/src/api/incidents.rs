@@ -10,9 +10,9 @@ use serde::Deserialize;
 use super::cluster::Pause;
 use super::tasks::BULK_WITHIN;
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Named};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

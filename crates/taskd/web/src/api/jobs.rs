@@ -19,9 +19,9 @@ use serde_json::Value;
 use task_spec::raw;
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Named, Unread, read_fields};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

@@ -9,10 +9,10 @@ use proto::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown};
+use crate::caller::{COOKIE, Visitor};
 use crate::problem::{Answer, Problem};
 use crate::read::Body;
 use crate::server::Site;
-use crate::visitor::{COOKIE, Visitor};
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/me", get(me)).route("/v1/login", post(login)).route("/v1/logout", post(logout))

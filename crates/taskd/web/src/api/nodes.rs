@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::operate;
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::{Body, Named};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

@@ -13,11 +13,11 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 
 use self::reader::Reader;
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::{Asked, Flag, Named};
 use crate::server::Site;
 use crate::sse;
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/tasks/{id}/output", get(read))

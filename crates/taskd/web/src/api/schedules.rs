@@ -9,9 +9,9 @@ use proto::{ScheduleId, TaskId};
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, parse};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::{Asked, Body, Named, Unread};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

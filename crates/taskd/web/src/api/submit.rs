@@ -14,9 +14,9 @@ use task_spec::graph;
 
 use super::WRITE_WITHIN;
 use super::parse::{self, Checked, Graph, Tasks};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Named, Unread};
-use crate::visitor::Visitor;
 
 /// Header with a key that makes a repeated submission safe.
 const KEY: &str = "idempotency-key";

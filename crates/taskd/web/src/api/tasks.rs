@@ -16,9 +16,9 @@ use serde::Deserialize;
 use view::Timeline;
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN, submit};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Asked, Body, Flag, Labels, Named, States};
-use crate::visitor::Visitor;
 
 /// The timeout for searching the audit log. A timeline is still useful without the callers.
 const CALLERS_WITHIN: Duration = Duration::from_secs(3);

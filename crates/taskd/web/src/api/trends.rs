@@ -7,9 +7,9 @@ use proto::archive::{Grouping, TrendQuery};
 use serde::Deserialize;
 
 use super::{READ_WITHIN, Shown};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::Asked;
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new().route("/v1/trends", get(trends))

@@ -8,9 +8,9 @@ use proto::vip::{ServiceName, VipOrder};
 use serde::{Deserialize, Serialize};
 
 use super::{Nothing, READ_WITHIN, Shown, WRITE_WITHIN};
+use crate::caller::Visitor;
 use crate::problem::Answer;
 use crate::read::{Body, Named};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Router {
     Router::new()

@@ -17,10 +17,10 @@ use serde::Serialize;
 
 use super::{READ_WITHIN, decisions};
 use crate::activity::Poller;
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::read::{Named, Unread};
 use crate::server::Site;
-use crate::visitor::Visitor;
 
 /// Size of the text in a response above which it is serialized on a blocking thread, in bytes.
 const INLINE_BYTES_MAX: usize = 64 << 10;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::feed::{Feed, Place};
-use crate::visitor::Visitor;
+use crate::caller::Visitor;
 
 /// The interval at which a listener's read access is checked again.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);

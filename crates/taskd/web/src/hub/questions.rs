@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Inner;
-use crate::visitor::Visitor;
+use crate::caller::Visitor;
 
 /// The longest time that the leader waits for a change before it responds.
 const PATIENCE: Duration = Duration::from_secs(25);

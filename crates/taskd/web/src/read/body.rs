@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use super::read;
 use super::routes::Route;
 use crate::backend::{Intent, Right};
+use crate::caller::Visitor;
 use crate::problem::{Answer, Problem};
 use crate::server::Site;
-use crate::visitor::Visitor;
 
 /// Time within which a body has to arrive once the node reads it.
 const BODY_WITHIN: Duration = Duration::from_secs(30);

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::super::{READ_WITHIN, tasks};
+use crate::caller::Visitor;
 use crate::problem::Answer;
-use crate::visitor::Visitor;
 
 /// The size of a chunk in bytes, which bounds the memory of one reader.
 const CHUNK_BYTES: u32 = 256 * 1024;
